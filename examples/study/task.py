@@ -23,5 +23,5 @@ def load(source: DataSource) -> Splits:
     return split_three_ways(examples, validation=len(rows) // 5, test=len(rows) // 5)
 
 
-settings = TrainSettings(optimizer="adam", learning_rate=0.02, batch_size=16, epochs=None, steps=10)
+settings = TrainSettings(optimizer="adam", learning_rate=0.02, batch_size=32, epochs=None, steps=10)
 task = TorchTask("laboratory", lambda: nn.Linear(len(TYPICAL), 2), load, settings)

@@ -131,16 +131,17 @@ def ask_site(client: SiteClient, request: Request) -> Overview:
 
     **Raises** UsageError if the site refuses, and TransientError if it does not answer.
     """
+    queue = get_queue(request)
     name = leave_request(client, request)
     until_s = time.monotonic() + _ANSWER_S
     try:
-        while name not in (overview := read_overview(client)).answers:
+        while name not in (overview := read_overview(client)).answers[queue]:
             if time.monotonic() > until_s:
                 raise TransientError("The site does not answer; check it with flobc doctor and flobc study show.", 0.0)
             time.sleep(_POLL_S)
     except BaseException:
-        client.retract(get_queue(request), name)  # otherwise it could take effect days later
+        client.retract(queue, name)  # otherwise it could take effect days later
         raise
-    if refusal := overview.answers[name]:
+    if refusal := overview.answers[queue][name]:
         raise UsageError(f"{overview.name} refuses this, because {refusal.removesuffix('.')}.")
     return overview

@@ -25,6 +25,7 @@ from flobc.federation.settings import describe_params, describe_settings
 from flobc.ops.site.overview import DatasetView, Overview, StudyView
 from flobc.protocol.genesis import get_fault_tolerance
 from flobc.protocol.params import PICO
+from flobc.studies.policy import FEWEST_EXAMPLES
 from flobc.studies.proposals import SCHEMA, ProposedStudy
 from flobc.studies.records import Proposal
 from flobc.studies.site import compute_trainer_budget
@@ -118,7 +119,7 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
     for problem in () if progress is None else (*filter(None, [progress.failure]), *progress.problems):
         yield "problem", problem
     if view.files:
-        yield "result", f"the site has the verified model; get it with: flobc study export {view.name} --out DIR"
+        yield "result", f"the site has the model; get it with: flobc study export {view.name} --out DIR"
 
 
 def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
@@ -251,6 +252,8 @@ def _list_cautions(review: Review) -> Iterator[str]:
         return
     if proposal.files:
         yield "the code can send the data set anywhere, and can evade any noise; only your review prevents this"
+    if review.study.pretrained:
+        yield f"the site downloads {review.study.pretrained} from the hub, where its author can change it"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
     if proposal.min_validators == 1:
@@ -258,5 +261,7 @@ def _list_cautions(review: Review) -> Iterator[str]:
     count = len(_list_validators(review))
     if count and not get_fault_tolerance(count):
         yield "with fewer than 4 validators, the study stops if one of them fails"
-    if decode_train_settings(proposal.genesis.training).steps == 1 and not proposal.genesis.params.privacy.noise:
-        yield "after a single step, updates reveal most examples from which they were learnt"
+    training = decode_train_settings(proposal.genesis.training)
+    examples = (training.steps or 0) * training.batch_size
+    if not proposal.genesis.params.privacy.noise and 0 < examples < FEWEST_EXAMPLES:
+        yield f"an update is learnt from only {show_count(examples, 'example')}, so validators may reconstruct them"

@@ -147,6 +147,13 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         _validate_files(manifest["files"], hash_files(folder))
     except (UsageError, OSError) as error:
         raise VerificationError(height, _RULE, f"{str(error).partition(';')[0]}.") from error
+    if tensors is None:
+        raise IncompleteError(
+            height,
+            "complete verification",
+            f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
+            "cannot be compared with it; ask for the chain, and export the model yourself.",
+        )
     proof = (GENESIS, VECTOR, BLOCKS, STUDY, *(() if study is None else _list_study_files(study)))
     uncertified = tuple(name for name in manifest["files"] if name not in proof and not WEIGHTS.fullmatch(name))
     return ModelReport(genesis, height, known, tensors, history, uncertified, study)
@@ -226,15 +233,11 @@ def _read_vector(folder: Path, genesis: Genesis, digest: str) -> Vector:
     return vector
 
 
-def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> TensorReport:
+def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> TensorReport | None:
+    """Check the vector, and the tensors in the files. Return None if the manifest says that these are converted."""
     vector = _read_vector(folder, genesis, manifest["model_digest"])
     if manifest.get(CONVERTED):
-        raise IncompleteError(
-            manifest["height"],
-            "complete verification",
-            f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
-            "cannot be compared with it; ask for the chain, and export the model yourself.",
-        )
+        return None
     report = compare_tensors(folder, genesis.model, vector)
     if report.absent and list(report.absent) != manifest.get(ABSENT):
         raise DataError(f"the frozen tensor {report.absent[0]!r} is missing in the files")

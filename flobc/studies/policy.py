@@ -16,6 +16,8 @@ from flobc.protocol.params import PICO, PrivacyParams
 from flobc.studies.proposals import ProposedStudy
 from flobc.task_api.train_settings import decode_train_settings
 
+FEWEST_EXAMPLES = 256
+"""An update from few examples reveals them (docs/leakage.md). By default, a table's update is learnt from 320."""
 FEWEST_VALIDATORS = 2
 """The default minimum, because a single validator decides alone."""
 
@@ -28,8 +30,9 @@ class Rule(FileModel):
     # Of two sites, each can compute the other's updates from the models.
     min_sites: Annotated[int, parsed(whole(1))] = 3
     min_validators: Annotated[int, parsed(whole(1))] = FEWEST_VALIDATORS
-    min_steps: Annotated[int, parsed(whole(0))] = 0
-    max_rounds: Annotated[int | None, parsed(whole(1))] = None
+    min_examples: Annotated[int, parsed(whole(0))] = FEWEST_EXAMPLES
+    # Each round reveals more, and a study holds its slot until the last one.
+    max_rounds: Annotated[int, parsed(whole(1))] = 200
     max_epsilon: Annotated[float | None, parsed(number(above=True))] = None
 
     def matches(self, study: ProposedStudy, delta: float, *, is_reviewed: bool) -> bool:
@@ -38,15 +41,17 @@ class Rule(FileModel):
         params = proposal.genesis.params
         # At the site's delta, because the proposer could choose one at which any epsilon looks small.
         epsilon = get_epsilon(PrivacyParams(params.privacy.noise, delta=round(delta * PICO)), proposal.rounds)
+        training = decode_train_settings(proposal.genesis.training)
+        reads_all = bool(params.privacy.noise or training.epochs)
         return (
             ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
-            and (is_reviewed if self.code == "approved-before" else not proposal.files)
+            and (is_reviewed if self.code == "approved-before" else not (proposal.files or study.pretrained))
             and params.payloads == "encrypted"
             and not proposal.sizes  # with one huge size, the public models would reveal that site's updates
             and proposal.min_sites >= self.min_sites
             and proposal.min_validators >= self.min_validators
-            and (decode_train_settings(proposal.genesis.training).steps or 0) >= self.min_steps
-            and (self.max_rounds is None or proposal.rounds <= self.max_rounds)
+            and (reads_all or (training.steps or 0) * training.batch_size >= self.min_examples)
+            and proposal.rounds <= self.max_rounds
             and (self.max_epsilon is None or (epsilon is not None and epsilon <= self.max_epsilon))
         )
 

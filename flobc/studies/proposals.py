@@ -8,7 +8,7 @@ import re
 import tokenize
 from dataclasses import dataclass, replace
 
-from flobc.data.task_uri import PREFIX, parse_data_name, validate_paths
+from flobc.data.task_uri import BALANCED, PREFIX, is_pretrained, parse_data_name, validate_paths
 from flobc.errors import PACKAGES
 from flobc.plugins import list_plugin_rules
 from flobc.protocol.genesis import validate_genesis
@@ -47,6 +47,13 @@ class ProposedStudy:
     def proposer(self) -> str:
         """The name of the site that proposed the study."""
         return self.version.get_card(self.record.site).name
+
+    @property
+    def pretrained(self) -> str | None:
+        """The name of the model that a task without code downloads, if any. Its author can be anyone."""
+        kind, _, rest = self.proposal.genesis.task.partition(":")
+        model = parse_data_name(rest).model if kind == PREFIX else ""
+        return model if is_pretrained(model) else None
 
 
 def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedStudy:
@@ -94,7 +101,9 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     trainers = tuple(sorted(invited.values()))
     validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=(_ANY_VALIDATOR,)))
     validate_text("the genesis", genesis.name + genesis.task + genesis.training)
-    decode_train_settings(genesis.training)
+    training = decode_train_settings(genesis.training)
+    is_one_step = (training.optimizer, training.steps) == ("sgd", 1)
+    require(is_one_step or not params.privacy.noise, "a study with differential privacy takes one step of sgd a round")
     require(BUDGET_NAME not in json.loads(genesis.training), "a study states no budget, because its rounds give it")
 
 
@@ -131,6 +140,10 @@ def _validate_task(proposal: Proposal) -> None:
     expected = SCHEMA if proposal.schema else ""
     require((data.schema if data else "") == expected, f"a proposal has a schema exactly if its task names {SCHEMA}")
     require(data is None or data.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")
+    if data is not None and proposal.genesis.params.privacy.noise:
+        # Otherwise one example would change the gradients of all others, and the stated epsilon would be false.
+        require(data.class_weight != BALANCED, f"a study with differential privacy cannot have {BALANCED} weights")
+        require(data.schema or is_pretrained(data.model), "a table with differential privacy needs a schema")
     if kind in (*shipped_names(), PREFIX):
         require(not proposal.files, f"the task {kind} takes no code")
     else:

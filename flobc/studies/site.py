@@ -47,9 +47,10 @@ class Participation:
         expires_s: When the consent expires if it is still unused, in seconds since 1970.
         consent: None if the site declined.
         is_scored_on: Whether the site's validator reads the data set itself.
-        reviewed: The digests of code and schema, and the task's name, if a steward approved the study.
+        approved_code: The digests of code and schema, and the task's name, if a steward approved the study.
         proof: The Start for which the consent was used.
         end: The site's final status.
+        has_crashed: Whether the study failed here because its nodes did.
         finished_s: When the site got the study's model, in seconds since 1970, or 0.
     """
 
@@ -61,9 +62,10 @@ class Participation:
     expires_s: U64
     consent: Consent | None = None
     is_scored_on: bool = False
-    reviewed: str = ""
+    approved_code: str = ""
     proof: StudyProof | None = None
     end: Status | None = None
+    has_crashed: bool = False
     finished_s: U64 = 0
 
 
@@ -187,7 +189,7 @@ def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: 
         raise DataError(f"no study with the digest {study_id.hex()[:12]} waits for this site's answer")
     if problem := find_refusal(site, state, study) or find_obstacle(site, state, board):
         raise DataError(problem)
-    return _set(state, replace(_build_participation(site, state, study), reviewed=_name_code(study)))
+    return _set(state, replace(_build_participation(site, state, study), approved_code=_name_code(study)))
 
 
 def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
@@ -198,8 +200,8 @@ def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
     item = state.find(study.id) or _reserve(study)
     state = _set(state, _end(item, Status(study.id, "withdrawn" if item.consent else "declined", reason)))
     for other in state.participations if item.consent else ():
-        if (other.dataset, other.reviewed) == (item.dataset, _name_code(study)):
-            state = _set(state, replace(other, reviewed=""))
+        if (other.dataset, other.approved_code) == (item.dataset, _name_code(study)):
+            state = _set(state, replace(other, approved_code=""))
     return state
 
 
@@ -221,6 +223,24 @@ def finish(state: SiteState, study: bytes, published: int | None, now_s: int) ->
     """Return the state after the site has got a running study's model. See ``settle``."""
     state = settle(state, Status(study, "finished"), published)
     return _set(state, replace(next(item for item in state.participations if item.study == study), finished_s=now_s))
+
+
+def record_crash(state: SiteState, study: bytes) -> SiteState:
+    """Return the state in which a running study has failed because its nodes keep ending. See ``find_pause``."""
+    state = settle(state, Status(study, "failed", "its nodes keep failing; the site's operator has the details"), None)
+    return _set(state, replace(next(item for item in state.participations if item.study == study), has_crashed=True))
+
+
+def find_pause(state: SiteState, dataset: str) -> str | None:
+    """Return the study after whose crash a data set has no standing consent until a steward approves one (STUDY-9).
+
+    A proposer can choose a schema that fits only if no row has a certain value. So each crash tells it something about
+    the data, without any noise.
+    """
+    for item in reversed(state.participations):
+        if item.dataset == dataset and (item.has_crashed or item.approved_code):
+            return item.name if item.has_crashed else None
+    return None
 
 
 def describe_departures(study: StartedStudy, board: Board) -> str | None:
@@ -334,9 +354,10 @@ def _build_participation(site: Site, state: SiteState, study: ProposedStudy) -> 
 def _has_standing_consent(site: Site, state: SiteState, study: ProposedStudy, now_s: int) -> bool:
     name = study.proposal.dataset
     dataset = site.policy.datasets[name]
-    is_reviewed = any((item.dataset, item.reviewed) == (name, _name_code(study)) for item in state.participations)
-    is_soon = study.proposal.deadline_s <= now_s + MAX_STANDING_S
-    return is_soon and any(rule.matches(study, dataset.delta, is_reviewed=is_reviewed) for rule in dataset.approve)
+    is_reviewed = any((item.dataset, item.approved_code) == (name, _name_code(study)) for item in state.participations)
+    if study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
+        return False
+    return any(rule.matches(study, dataset.delta, is_reviewed=is_reviewed) for rule in dataset.approve)
 
 
 def _name_code(study: ProposedStudy) -> str:

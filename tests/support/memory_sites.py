@@ -94,7 +94,7 @@ class MemorySite:
         """Return why the site refuses a request, or an empty text."""
         name = self.submit(request)
         self._sites.settle()
-        return self.overview.answers[name]
+        return self.overview.answers[get_queue(request)][name]
 
     def report(self, study="relapse", **progress):
         (self.root / "studies" / study / "work" / PROGRESS).write_text(Progress(**progress).model_dump_json())
@@ -161,6 +161,17 @@ class MemorySites(dict):
     def set_away(self, is_away):
         self.is_away = is_away
         self.broker.set_away(is_away)
+
+    def replace_board(self, records):
+        """Do what Kafka's operator can: show the sites another topic."""
+        for site in self.values():
+            site.stop()
+        self.broker.delete("board")
+        for record in records:
+            self.broker.open("board").append(b"", record)
+        for site in self.values():
+            site.start()
+        self.settle()
 
     @contextmanager
     def stepping(self):

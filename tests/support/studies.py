@@ -46,6 +46,7 @@ def build_proposal(name="relapse", files=None, noise=0, genesis=GENESIS, **chang
         genesis = replace(genesis, task="task.py", code=compute_listing_digest(files, ()))
     if noise:
         genesis = replace(genesis, params=replace(genesis.params, privacy=PrivacyParams(noise)))
+        genesis = replace(genesis, training='{"epochs":null,"learning_rate":0.037,"steps":1}')
     version = compute_digest(FEDERATION.first)
     proposal = Proposal(
         version, name, "Predict relapse", NAMES, "patients", 10, 3, 2, DEADLINE_S, 0, genesis, files or {}

@@ -26,6 +26,8 @@ class SiteFiles:
         """See ``Inbox``. An unreadable request has no bytes. Hidden files are still being written."""
         requests = {}
         for path in sorted((self._root / REQUESTS / queue).glob("[!.]*")):
+            if path.is_dir() and not path.is_symlink():
+                continue
             try:
                 if (request := read_regular(path, _MAX_REQUEST_BYTES)) is not None:
                     requests[path.name] = request

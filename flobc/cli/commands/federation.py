@@ -104,7 +104,7 @@ def change(add: tuple[Path, ...], remove: tuple[str, ...], location: SiteLocatio
         _print_members(ask_site(client, version), console)
 
 
-@federation.command(example="federation approve 4f0c1b7a92de63b85e01 --dir south")
+@federation.command(example="federation approve 4f0c1b7a92de63b85e01c7d4a9f2306b --dir south")
 @argument("digest", SHORT_DIGEST)
 @site_options
 def approve(digest: str, location: SiteLocation, console: Console) -> None:

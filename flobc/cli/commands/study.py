@@ -285,13 +285,17 @@ def _confirm(review: Review, console: Console) -> None:
 @option("--reason", _SENTENCE, "a sentence that all members see", required=True)
 @site_options
 def decline(name: str, reason: str, location: SiteLocation, console: Console) -> None:
-    """Decline the study NAME, or withdraw from it. Updates that the site has published stay in the model."""
+    """Decline the study NAME, or withdraw from it. Updates that the site has published stay in the model.
+
+    This also revokes the approval of the study's code, even after the study has ended.
+    """
     with explaining("The site cannot decline"):
         validate_text("the reason", reason)
     with location.open() as client:
         overview = read_overview(client)
         view = find_study(overview, name)
-        _require_part(overview, view, "cannot decline")
+        if not view.is_reviewed:  # otherwise there is at least the approval of its code to revoke
+            _require_part(overview, view, "cannot decline")
         if not overview.is_running(int(time.time())):
             leave_request(client, Decline(view.digest, reason))
             console.answer(
@@ -299,7 +303,9 @@ def decline(name: str, reason: str, location: SiteLocation, console: Console) ->
             )
             return
         view = find_study(ask_site(client, Decline(view.digest, reason)), name)
-    console.answer(view.model_dump(mode="json"), f"{overview.name} takes no part in {name}.")
+    console.answer(
+        view.model_dump(mode="json"), f"{overview.name} does no more work for {name}, and its code is not approved."
+    )
 
 
 @study.command(example='study cancel relapse --reason "The label is wrong" --dir north')

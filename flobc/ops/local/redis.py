@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 from flobc.adapters.detached_processes import LocalServer, ask, require_free_port
+from flobc.adapters.filesystem.key_files import create_private_file
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.errors import TransientError, UsageError
@@ -15,6 +17,7 @@ from flobc.ops.local.free_ports import find_free_port
 
 DOCKER_IMAGE = "redis"
 _HOST = "127.0.0.1"
+_PASSWORD = "password.conf"
 _START_TIMEOUT_S = 30.0
 _PORT_TIMEOUT_S = 5.0
 _OPTIONS = (
@@ -28,10 +31,11 @@ _MISSING = (
 )
 
 
-def start_redis(directory: Path, port: int | None = None) -> LocalServer:
+def start_redis(directory: Path, port: int | None = None, password: str | None = None) -> LocalServer:
     """Start a server with its data in ``directory``, and return when it answers. Existing data is loaded.
 
-    Uses ``redis-server`` or ``valkey-server`` on the PATH, or else Docker with the image ``redis``.
+    Uses ``redis-server`` or ``valkey-server`` on the PATH, or else Docker with the image ``redis``. A ``password``
+    consists of letters and digits.
 
     **Raises** UsageError when none is available, or when a server already runs in this directory. **Raises** FlobcError
     with the end of the server's log when it does not start.
@@ -46,10 +50,13 @@ def start_redis(directory: Path, port: int | None = None) -> LocalServer:
     server = LocalServer("Redis", directory / "pid", directory / "redis.log", f"{_HOST}:{port}", container)
     if server.pid is None:
         require_free_port("Redis", _HOST, port, _PORT_TIMEOUT_S)
-    server.start(
-        _build_docker_command(directory, port) if program is None else _build_command(program, directory, port)
-    )
-    with closing(RedisClient(RedisSettings.from_url(server.address, "flobc"))) as client:
+    command = _build_docker_command(directory, port) if program is None else _build_command(program, directory, port)
+    if password is not None:  # in a file, because other users can read a command line
+        (directory / _PASSWORD).unlink(missing_ok=True)
+        create_private_file(directory / _PASSWORD, "password", f"requirepass {password}\n")
+        command += ["--include", f"{'/data' if program is None else directory}/{_PASSWORD}"]
+    server.start(command)
+    with closing(RedisClient(replace(RedisSettings.from_url(server.address, "flobc"), password=password))) as client:
         server.wait_until(lambda: _is_ready(client, server), _START_TIMEOUT_S)
     return server
 

@@ -17,7 +17,7 @@ from flobc.studies.board import Board
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import StartedStudy, read_proof
 from flobc.studies.records import Consent, Status
-from flobc.studies.site import Participation, SiteState, describe_departures, finish, list_serving, settle
+from flobc.studies.site import Participation, SiteState, describe_departures, finish, list_serving, record_crash, settle
 
 MAX_STARTS = 4
 """A study fails here after so many starts without a new block. One more may be lost to a port that was just taken."""
@@ -152,20 +152,17 @@ class StudyNodes:
                 return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)
             run.progress = run.progress.model_copy(update={"height": proposed.proposal.rounds, "problems": ()})
             return finish(state, proposed.id, self._count_published(run), now_s)
-        reason = next(self._list_failures(run, policy, board, now_s, is_started=is_started), None)
-        if reason is not None:
-            logger.error("the study %s has failed, because %s. %s", name, reason, run.failure or "")
+        if not is_started and run.starts >= MAX_STARTS:
+            logger.error("the nodes of the study %s keep failing. %s", name, run.failure or "")
+            return record_crash(state, proposed.id)
+        reason = next(self._list_failures(run, policy, board, now_s), None)
         return state if reason is None else settle(state, Status(proposed.id, "failed", reason), None)
 
-    def _list_failures(
-        self, run: _Run, policy: SitePolicy, board: Board | None, now_s: int, *, is_started: bool
-    ) -> Iterator[str]:
+    def _list_failures(self, run: _Run, policy: SitePolicy, board: Board | None, now_s: int) -> Iterator[str]:
         if not run.folder.work.is_dir():
             yield "the site has lost the study's files"
         if self._list_data(run, policy) is None:
             yield f"the site no longer offers the data set {run.study.proposed.proposal.dataset}"
-        if not is_started and run.starts >= MAX_STARTS:
-            yield "its nodes keep failing; the site's operator has the details"
         if now_s > run.advanced_s + SILENT_S:
             yield f"there was no new block for {SILENT_S // 86400} days"
         departures = board and describe_departures(run.study, board)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from math import isfinite
 from typing import Literal
 
 from pydantic import BaseModel, ConfigDict
 
 from flobc.ops.site.study_folder import Progress
+from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
 from flobc.studies.board import Board, BoardStudy
 from flobc.studies.members import FederationFile, FederationVersion
 from flobc.studies.proof import read_proof
-from flobc.studies.site import Participation, Site, SiteState, compute_spent, compute_spent_with
+from flobc.studies.proposals import ProposedStudy
+from flobc.studies.site import Participation, Site, SiteState, compute_spent, compute_spent_with, find_pause
 
 OVERVIEW = "overview.json"
 PROPOSALS = "proposals"
@@ -38,6 +41,10 @@ class Answer(_Model):
 
     def __str__(self) -> str:
         return f"{self.state}: {self.reason}" if self.reason else self.state
+
+
+_NONE = Answer(state="not invited")
+_BOUND = ("consented", "running", "finished")
 
 
 class StudyView(_Model):
@@ -99,7 +106,7 @@ class Overview(_Model):
         has_board: Whether the site has read the board to its end.
         obstacle: Why the site can consent to nothing at present.
         ignored: How many records of the board had each defect.
-        answers: For the newest requests by name, why each was refused, or an empty text.
+        answers: For each queue's newest requests by name, why each was refused, or an empty text.
         problems: Sentences about all that the site's operator must fix.
     """
 
@@ -114,7 +121,7 @@ class Overview(_Model):
     studies: tuple[StudyView, ...]
     changes: tuple[PendingChange, ...]
     ignored: dict[str, int]
-    answers: dict[str, str]
+    answers: dict[Queue, dict[str, str]]
     problems: tuple[str, ...]
 
     def is_running(self, now_s: int) -> bool:
@@ -122,8 +129,10 @@ class Overview(_Model):
         return now_s < self.time_s + _STALE_S
 
     def find_study(self, name: str) -> StudyView | None:
-        """Return the newest study with this name, or None."""
-        return {study.name: study for study in self.studies}.get(name)
+        """Return the study with this name to which the site is bound, or else the newest one, or None."""
+        named = [study for study in self.studies if study.name == name]
+        bound = [study for study in named if study.sites.get(self.name, _NONE).state in _BOUND]
+        return (bound or named or [None])[-1]
 
 
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
@@ -136,7 +145,7 @@ def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
             budget=dataset.epsilon,
             delta=dataset.delta,
             spent=spent if isfinite(spent) else None,
-            has_standing_consent=bool(dataset.approve),
+            has_standing_consent=bool(dataset.approve) and find_pause(state, name) is None,
         )
     return views
 
@@ -149,14 +158,17 @@ def describe_changes(board: Board) -> tuple[PendingChange, ...]:
     return tuple(PendingChange(version=version, approvers=tuple(sorted(names))) for version, names in approvers.items())
 
 
-def describe_studies(site: Site, state: SiteState, board: Board) -> list[StudyView]:
-    """Return the board's studies, after those that have started here but that the board lacks."""
-    studies = []
+def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[ProposedStudy]) -> list[StudyView]:
+    """Return the board's studies, and ``own``, to which the site has consented.
+
+    What the site has stored counts more than the board. Otherwise Kafka's operator could hide a study from a steward.
+    """
+    studies = {study.id: BoardStudy(study) for study in own if study.id not in board.studies} | dict(board.studies)
     for item in state.participations:
-        if item.proof is not None and item.study not in board.studies:
+        if item.proof is not None and (item.study not in studies or studies[item.study].started is None):
             started = read_proof(item.proof)
-            studies.append(BoardStudy(started.proposed, started=started))
-    return [_describe_study(site, state, study) for study in (*studies, *board.studies.values())]
+            studies[item.study] = BoardStudy(started.proposed, started=started)
+    return [_describe_study(site, state, study) for study in studies.values()]
 
 
 def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyView:
@@ -174,13 +186,13 @@ def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyVie
         proposer=proposed.proposer,
         dataset=proposal.dataset,
         rounds=proposal.rounds,
-        stage=_find_stage(study, sites),
+        stage=_find_stage(study, sites, own),
         reason=study.cancellation or "",
         sites=sites,
         chain=None if study.started is None else get_chain_id(study.started.genesis),
         validators=tuple(study.started.validator_addresses if study.started else ()),
         epsilon_after=after if after is not None and isfinite(after) else None,
-        is_reviewed=bool(own and own.reviewed),
+        is_reviewed=bool(own and own.approved_code),
     )
 
 
@@ -198,8 +210,13 @@ def _describe_own(item: Participation) -> Answer:
     return Answer(state="consented" if item.proof is None else "running")
 
 
-def _find_stage(study: BoardStudy, sites: Mapping[str, Answer]) -> Stage:
+def _find_stage(study: BoardStudy, sites: Mapping[str, Answer], own: Participation | None) -> Stage:
     if study.started is None:
         return "proposed" if study.is_open else "cancelled"
-    states = {sites[name].state for name in study.started.consents}
-    return "finished" if "finished" in states else "running" if states & {"running", "consented"} else "failed"
+    if own is not None and own.proof is not None and (own.end is None or own.finished_s):
+        return "finished" if own.finished_s else "running"
+    # This site has only the others' word, so one of them is not enough.
+    states = Counter(sites[name].state for name in study.started.consents)
+    if states["finished"] > states["running"] + states["consented"]:
+        return "finished"
+    return "running" if states["running"] or states["consented"] else "failed"

@@ -99,9 +99,9 @@ class LocalRunner:
                 "one (Debian, Ubuntu: sudo apt install redis-server)."
             )
         self._redis = Path(redis)
-        if self.sandbox_problem or directory.load_policy().sandbox == "none":
-            for folder in directory.studies.glob("*"):
-                _kill_nodes(StudyFolder(folder))
+        has_sandbox = self.is_isolating() and directory.load_policy().sandbox != "none"
+        # Their nodes are killed only when the site has locked its directory, because another site may still use it.
+        self._inherited = [] if has_sandbox else list(directory.studies.glob("*"))
 
     def is_isolating(self) -> bool:
         """See ``Runner``."""
@@ -113,6 +113,8 @@ class LocalRunner:
 
     def list_started(self) -> Mapping[str, str | None]:
         """See ``Runner``."""
+        while self._inherited:
+            _kill_nodes(StudyFolder(self._inherited.pop()))
         for name, started in list(self._started.items()):
             if started.process.poll() is not None:
                 self.stop(name)

@@ -55,6 +55,7 @@ from flobc.studies.site import (
     approve,
     decline,
     find_obstacle,
+    find_pause,
     has_forgotten,
     list_unpublished,
     restore_account,
@@ -89,7 +90,8 @@ class SiteService:
         self._policy_problem: str | None = None
         self._state = directory.load_state(self._keys.identity.public_key, federation)
         self._nodes = StudyNodes(directory, self._keys, kafka, self._runner, self._store)
-        self._answers: dict[str, str] = {}
+        self._answers: dict[Queue, dict[str, str]] = {queue: {} for queue in QUEUES}
+        self._is_stored = True
         self._problems: list[str] = []
         self._unusable: dict[str, str] = {}
         self._overview: Overview | None = None
@@ -102,8 +104,10 @@ class SiteService:
         self._problems = []
         site = self._read_site()
         answered: list[tuple[Queue, str]] = []
-        with self._noting("The site cannot take requests"):  # first, so that a withdrawal precedes any start
-            answered = list(self._take_requests(site, board, now_s))
+        self._is_stored = True
+        for queue in reversed(QUEUES):  # decisions first, so that a withdrawal precedes all else
+            with self._noting(f"The site cannot take {queue}"):
+                answered += ((queue, name) for name in self._take_requests(queue, site, board, now_s))
         if board is not None:
             with self._noting("The site cannot answer proposals"):
                 self._copy_proposals(board)
@@ -111,11 +115,16 @@ class SiteService:
                 for record in (*list_unpublished(site, self._state, board), *self._list_duties(board, now_s)):
                     self._link.publish(record)
         with self._noting("The site cannot start or stop studies"):
-            self._nodes.step(self._state, self._policy, board, now_s)
+            if self._is_stored:
+                self._nodes.step(self._state, self._policy, board, now_s)
+            else:  # the change that the disk did not take may be a withdrawal
+                self._nodes.stop_all()
+                self._problems.append("All studies are stopped until the site can store its state.")
         with self._noting("The site cannot write its overview"):
             self._report(self._describe(site, board, now_s))
             for queue, name in answered:
-                self._inbox.remove(queue, name)
+                with self._noting("The site cannot remove a request"):
+                    self._inbox.remove(queue, name)
         self._log_news()
 
     def stop(self) -> None:
@@ -136,8 +145,12 @@ class SiteService:
 
     def _store(self, state: SiteState) -> None:
         if state != self._state:
-            self._nodes.create_folders(self._state, state)
-            self._directory.save_state(state)
+            try:
+                self._nodes.create_folders(self._state, state)
+                self._directory.save_state(state)
+            except OSError:
+                self._is_stored = False
+                raise
             self._state = state
 
     def _read_site(self) -> Site:
@@ -159,19 +172,19 @@ class SiteService:
         runs_code = self._runner.is_isolating() or self._policy.sandbox == "none"
         return Site(self._keys.identity, _without_rules(self._policy, self._unusable), runs_code)
 
-    def _take_requests(self, site: Site, board: Board | None, now_s: int) -> Iterator[tuple[Queue, str]]:
-        """Carry out the requests, and yield those that have their answer."""
-        for queue in QUEUES:
-            for name, data in self._inbox.read_all(queue).items():
-                try:
-                    if name not in self._answers:
-                        if not self._carry_out(decode_request(queue, data), site, board, now_s):
-                            continue
-                        self._answers[name] = ""
-                except UsageError as error:
-                    logger.warning("refused a request, because %s", error)
-                    self._answers[name] = str(error)
-                yield queue, name
+    def _take_requests(self, queue: Queue, site: Site, board: Board | None, now_s: int) -> Iterator[str]:
+        """Carry out a queue's requests, and yield the names of those that have their answer."""
+        answers = self._answers[queue]
+        for name, data in self._inbox.read_all(queue).items():
+            try:
+                if name not in answers:
+                    if not self._carry_out(decode_request(queue, data), site, board, now_s):
+                        continue
+                    answers[name] = ""
+            except UsageError as error:
+                logger.warning("refused a request, because %s", error)
+                answers[name] = str(error)
+            yield name
 
     def _carry_out(self, request: Request, site: Site, board: Board | None, now_s: int) -> bool:
         """Return whether a request is done. If not, the next step repeats it. **Raises** UsageError to refuse it."""
@@ -259,8 +272,9 @@ class SiteService:
         known = board or build_board(state.federation)
         inputs = (site.policy, state, board)
         if inputs != self._views[0]:
-            self._views = (inputs, describe_studies(site, state, known))
-        self._answers = dict(list(self._answers.items())[-_KEPT_ANSWERS:])
+            pending = (item.study for item in state.participations if item.proof is None and item.end is None)
+            self._views = (inputs, describe_studies(site, state, known, map(self._load_proposal, pending)))
+        self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
         return Overview(
             name=self._keys.name,
             key=state.key,
@@ -292,6 +306,9 @@ class SiteService:
             yield f"The site cannot reach the board: {self._link.problem}"
         if has_forgotten(self._state, board):
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
+        for name, dataset in self._policy.datasets.items():
+            if dataset.approve and (study := find_pause(self._state, name)):
+                yield f"{name} has no standing consent until a steward approves a study, because {study} crashed on it."
         if card is None:
             yield f"The site is no member of {version.name}; a member adds its card with: flobc federation change"
             return

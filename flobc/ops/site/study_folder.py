@@ -13,10 +13,11 @@ there, so the site follows no link out of that folder, and verifies the model th
 
 from __future__ import annotations
 
+import os
 import shutil
 import zipfile
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from pydantic import BaseModel, SecretStr, ValidationError
@@ -25,8 +26,10 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, sync_directory
 from flobc.adapters.filesystem.key_files import encode_key
 from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.chain.readers import open_chain
+from flobc.chain.verification import require_chain_id, verify_chain
 from flobc.data.party_files import new_directory
-from flobc.errors import DataError, IncompleteError
+from flobc.errors import DataError, FlobcError, IncompleteError, describe_origin
 from flobc.federation.model_proof import verify_model
 from flobc.ops.site.directory import SiteSecrets
 from flobc.protocol.encoding import encode
@@ -140,13 +143,14 @@ class StudyFolder:
         for name, content in contents.items():
             (self.input / name).parent.mkdir(parents=True, exist_ok=True)
             (self.input / name).write_bytes(content)
-        (self.work / PROGRESS).unlink(missing_ok=True)
+        with suppress(OSError):  # the study's code may have put anything there
+            (self.work / PROGRESS).unlink()
 
     def read_progress(self) -> Progress:
         """Return what the supervisor has reported since its start."""
         try:
             return Progress.model_validate_json(read_regular(self.work / PROGRESS, _MAX_PROGRESS_BYTES) or b"{}")
-        except (DataError, ValidationError):
+        except (DataError, OSError, ValidationError):
             return Progress(problems=("The supervisor's report is damaged.",))
 
     def count_published(self, study: StartedStudy, trainer: bytes) -> int | None:
@@ -155,7 +159,7 @@ class StudyFolder:
             return None
         try:
             header = FileLastHeader(self.work / "trainer" / "signed", get_chain_id(study.genesis), trainer).load()
-        except DataError:
+        except (DataError, OSError):
             return None
         return 0 if header is None else header.updates
 
@@ -164,33 +168,50 @@ class StudyFolder:
         return (self.work / RESULT).exists()
 
     def take_result(self, study: StartedStudy, out: Path) -> None:
-        """Copy the model and the chain to ``out``. **Raises** FlobcError unless it is the study's last model."""
-        if out.exists():
-            return
-        with new_directory(out) as folder:
-            try:
-                with open_regular(self.work / RESULT) as file, zipfile.ZipFile(file) as archive:
-                    archive.extractall(folder)  # it creates no links, and nothing outside the folder
-            except zipfile.BadZipFile as error:
-                raise DataError(f"The study's result is damaged ({error}).") from error
-            try:
-                height = verify_model(folder / MODEL, get_chain_id(study.genesis), study.start.federation).height
-            except IncompleteError as error:  # the vector is certified, but a library has converted the tensors
-                height = error.height
-            if height != study.proposed.proposal.rounds:
-                raise DataError(f"The study's result is the model of round {height}, and not the last one.")
+        """Copy the model and the chain to ``out``. **Raises** FlobcError unless they are those of the whole study."""
+        try:
+            if out.exists():
+                _verify_result(study, out)
+                return
+            with (
+                new_directory(out) as folder,
+                open_regular(self.work / RESULT) as file,
+                zipfile.ZipFile(file) as archive,
+            ):
+                # The supervisor compresses nothing, so a small file cannot fill the disk.
+                if sum(entry.file_size for entry in archive.infolist()) > os.fstat(file.fileno()).st_size:
+                    raise DataError("The study's result is compressed.")
+                archive.extractall(folder)  # it creates no links, and nothing outside the folder
+                _verify_result(study, folder)
+        except FlobcError:
+            raise
+        except Exception as error:  # the errors of zipfile for a damaged file have no common class
+            raise DataError(f"The study's result is damaged ({describe_origin(error)}).") from error
 
     def remove(self, logs: Path) -> None:
         """Delete the keys and data of a stopped study, and keep its logs in ``logs``."""
         logs.parent.mkdir(0o700, exist_ok=True)
         logs.mkdir(exist_ok=True)
         for path in self.work.glob("*.log"):
-            with suppress(DataError), open_regular(path) as source, (logs / path.name).open("wb") as copy:
+            with suppress(DataError, OSError), open_regular(path) as source, (logs / path.name).open("wb") as copy:
                 shutil.copyfileobj(source, copy)
         # In one step, because a half-deleted folder would look like that of a trainer that has published nothing.
         removed = self.root.with_name(f".{self.root.name}")
         self.root.rename(removed)
         shutil.rmtree(removed, ignore_errors=True)
+
+
+def _verify_result(study: StartedStudy, folder: Path) -> None:
+    chain = get_chain_id(study.genesis)
+    try:
+        height = verify_model(folder / MODEL, chain, study.start.federation).height
+    except IncompleteError as error:  # all else holds, but a library has converted the tensors; flobc verify says so
+        height = error.height
+    with closing(open_chain(folder / CHAIN)) as reader:
+        require_chain_id(reader.genesis, chain)
+        verify_chain(reader, full=False)
+        if min(height, reader.height) != study.proposed.proposal.rounds:
+            raise DataError("The study's result is not that of its last round.")
 
 
 def _build_plan(study: StartedStudy, name: str, environment: dict[str, str]) -> Plan:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import secrets
 import shutil
 import signal
 import stat
@@ -85,7 +86,9 @@ class Supervisor:
         for name in NODES:
             (self._work / name).mkdir(exist_ok=True)
         if "FLOBC_REDIS" not in os.environ:
-            os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis").address
+            # Other studies share the machine's network.
+            os.environ["FLOBC_REDIS_PASSWORD"] = password = secrets.token_hex()
+            os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
         if not (self._work / RESULT).exists():
             self._roles.append("trainer")
         return fork_services(os.getppid(), [self._build_launch(role) for role in self._roles], self._study.genesis)

@@ -143,6 +143,11 @@ def test_a_steward_sees_new_code_and_then_its_differences(flobc, sites):
     assert "def train" not in shown
     assert "def train" in show(flobc, sites, "second", "--code")
 
+    flobc("study cancel first --reason Sorry --dir north")
+    wait_until(lambda: sites["south"].overview.find_study("first").stage == "cancelled")
+    flobc("study decline first --reason 'The code is wrong' --dir south")
+    assert "def train" in show(flobc, sites, "second"), "no approval is left to compare with"
+
 
 def test_reviewing_and_approving_runs_no_code(flobc, tmp_path):
     """The proposal's code would end the process."""

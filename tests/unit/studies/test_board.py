@@ -39,6 +39,8 @@ from tests.support.studies import (
     sign,
 )
 
+PRIVATE = build_proposal(noise=1_000_000).genesis
+
 
 def require_ignored(board, data, defect, words=""):
     after = apply_record(board, data)
@@ -122,6 +124,9 @@ def test_invalid_records_are_counted():
         ({"genesis": replace(GENESIS, task="data:b.csv?schema=s.json")}, "schema"),
         ({"genesis": replace(GENESIS, task="data:genomes")}, "other data than patients"),
         ({"files": {"task.py": b"# coding: latin-1\n"}}, "not in UTF-8"),
+        ({"genesis": replace(PRIVATE, training='{"epochs":null,"steps":100}')}, "takes one step"),
+        ({"genesis": replace(PRIVATE, task="data:patients")}, "needs a schema"),
+        ({"genesis": replace(PRIVATE, task="data:patients?model=a/b&class_weight=balanced")}, "balanced weights"),
         ({"sizes": {"stranger": 5}}, "only invited sites"),
         ({"genesis": replace(GENESIS, training=json.dumps({"learning_rate": 10**400}))}, "settings are invalid"),
         (with_params(admission=AdmissionParams("open")), "only sites that consent"),

@@ -56,7 +56,14 @@ def get_spent(state):
         ("code: none", {"deadline_s": 2**64 - 1}, False),
         ("code: none", {"genesis": replace(GENESIS, params=replace(PARAMS, payloads="open"))}, False),
         ("min_sites: 4", {}, False),
-        ("min_steps: 2", {}, False),
+        ("", {"genesis": replace(GENESIS, training='{"batch_size":1,"epochs":null,"steps":255}')}, False),
+        (
+            "min_examples: 255",
+            {"genesis": replace(GENESIS, training='{"batch_size":1,"epochs":null,"steps":255}')},
+            True,
+        ),
+        ("", {"genesis": replace(GENESIS, task="data:patients?model=any/author")}, False),
+        ("", {"rounds": 201}, False),
         ("max_rounds: 9", {}, False),
         ("max_epsilon: 4", {}, False),
         ("max_epsilon: 4", {"noise": NOISE}, True),
@@ -105,7 +112,9 @@ def test_a_budget_holds_across_studies():
 
 
 def test_invalid_delta_at_which_a_trainer_would_never_stop():
-    genesis = replace(GENESIS, params=replace(PARAMS, privacy=PrivacyParams(10**8, delta=10**11)))
+    genesis = replace(
+        build_proposal(noise=NOISE).genesis, params=replace(PARAMS, privacy=PrivacyParams(10**8, delta=10**11))
+    )
     assert "no epsilon limits" in Sites(BUDGET).propose(build_proposal(genesis=genesis)).statuses["south"].reason
 
 

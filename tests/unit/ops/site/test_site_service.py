@@ -4,6 +4,7 @@ import json
 import shutil
 import zipfile
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -15,8 +16,10 @@ from flobc.ops.site.nodes import DEPARTED_S, MAX_STARTS, RESTART_S, SILENT_S
 from flobc.ops.site.requests import Approve, Cancel, Decline, RestoreAccount, encode_request
 from flobc.ops.site.study_folder import RESULT, StudyFolder
 from flobc.privacy.accountant import compute_epsilon
+from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.studies.members import build_next_version
+from flobc.studies.records import Status, sign_record
 from flobc.studies.site import SERVE_S
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.studies import CODE, NAMES
@@ -178,6 +181,13 @@ def test_failing_nodes_end_the_study_and_their_message_stays_at_the_site(standin
     assert standing["north"].get_answer(site="south").startswith("failed: its nodes keep failing")
     assert b"Row 7" not in b"".join(entry.value for entry in standing.broker.open("board").read(0))
 
+    digest = standing.propose("again")
+    assert site.get_answer("again") == "waiting", "each further crash would tell the proposer more about the data"
+    assert "no standing consent" in site.overview.problems[0]
+    site.ask(Approve(digest))
+    standing.propose("third")
+    assert site.get_answer("third") == "consented"
+
 
 def test_new_blocks_forgive_restarts_and_silence_frees_the_slot(standing):
     standing.propose()
@@ -209,19 +219,20 @@ def test_a_finished_site_serves_the_others_as_long_as_that_helps(tmp_path, monke
         assert list(sites["north"].runner.running) == ["next"] * (cause == "the slot is needed")
 
 
-@pytest.mark.parametrize("kind", ["link", "garbage", "no model"])
+@pytest.mark.parametrize("kind", ["link", "garbage", "no model", "compressed"])
 def test_invalid_result_is_never_published(standing, kind):
     standing.propose()
     site = standing["south"]
     result = site.root / "studies" / "relapse" / "work" / RESULT
-    with zipfile.ZipFile(site.root / "private.zip", "w") as archive:
-        archive.writestr("model/README.md", "text")
+    with zipfile.ZipFile(site.root / "private.zip", "w", zipfile.ZIP_DEFLATED * (kind == "compressed")) as archive:
+        archive.writestr("model/README.md", "text" * 1000)
     if kind == "link":
         result.symlink_to(site.root / "private.zip")
     else:
         result.write_bytes(b"garbage" if kind == "garbage" else (site.root / "private.zip").read_bytes())
     standing.settle()
     assert site.get_answer() == "failed: its model does not verify"
+    assert ("compressed" in site.overview.find_study("relapse").progress.failure) == (kind == "compressed")
     assert not [path for path in (site.directory.public / "results").rglob("*") if path.is_file()]
 
 
@@ -293,9 +304,45 @@ def test_a_researcher_cannot_decide(asking):
     site.files.submit("decisions", "b", b"Approve\nshort")
     (site.root / "requests" / "decisions" / "c").symlink_to(site.directory.secrets)
     asking.settle()
-    assert [bool(site.overview.answers[name]) for name in "abc"] == [True] * 3
+    answers = site.overview.answers
+    assert all((answers["proposals"]["a"], answers["decisions"]["b"], answers["decisions"]["c"]))
     assert site.get_answer() == "waiting"
     assert not site.files.read_all("decisions")
+
+
+def test_a_researcher_cannot_swallow_a_withdrawal(standing):
+    site = standing["south"]
+    name = site.submit(Decline(standing.propose(), "No"))
+    site.files.submit("proposals", name, b"garbage")
+    (site.root / "requests" / "proposals" / "folder").mkdir()
+    standing.settle()
+    assert (site.get_answer(), site.runner.running, site.files.read_all("decisions")) == ("withdrawn: No", {}, {})
+
+
+def test_a_withdrawal_stops_the_nodes_on_a_full_disk(standing, monkeypatch):
+    site = standing["south"]
+    digest = standing.propose()
+    with monkeypatch.context() as patches:
+        patches.setattr(site.directory, "save_state", lambda _: Path("/dev/full").write_text("state"))
+        site.submit(Decline(digest, "No"))
+        standing.settle(after_s=RESTART_S)
+        assert not site.runner.running
+        assert "No space left" in site.overview.problems[0]
+    standing.settle(after_s=RESTART_S)
+    assert (site.get_answer(), site.runner.starts) == ("withdrawn: No", ["relapse"])
+
+
+@pytest.mark.parametrize("trick", ["cancelled", "finished", "same name", "gone"])
+def test_the_board_cannot_hide_a_running_study_from_its_steward(standing, trick):
+    digest = standing.propose()
+    records = [entry.value for entry in standing.broker.open("board").read(0)]
+    identity = standing["north"].directory.load_secrets().identity
+    state = {"cancelled": "failed", "finished": "finished"}.get(trick)
+    body = Status(digest, state) if state else standing.build_proposal(rounds=11)
+    kept = {"cancelled": records[:1], "finished": records}.get(trick, [])
+    standing.replace_board(kept + [encode(sign_record(identity, standing.federation.id, body))] * (trick != "gone"))
+    view = standing["south"].overview.find_study("relapse")
+    assert (view.digest, view.stage, str(view.sites["south"])) == (digest, "running", "running")
 
 
 def test_only_its_proposer_cancels_a_study(asking):
@@ -319,11 +366,7 @@ def test_a_member_joins_with_the_first_file_and_survives_a_new_board(standing):
     assert standing["south"].overview.changes[0].approvers == ("east", "north")
     standing["south"].ask(version)
     assert "is no member" in standing["west"].overview.problems[0]
-    standing.set_away(True)
-    standing.step()
-    standing.broker.delete("board")
-    standing.set_away(False)
-    standing.settle()
+    standing.replace_board([])
     standing.propose(sites=("centre", "east", "north", "south"))
     assert sorted(list_running(standing)) == ["centre", "east", "north", "south"]
 
