@@ -14,10 +14,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.adapters.filesystem.key_files import create_private_file
-from flobc.chain.member_requests import send_requests
 from flobc.errors import DataError, ProtocolError, UsageError
-from flobc.ports.ledger_client import LedgerPeer
-from flobc.ports.topics import Topic
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -25,7 +22,6 @@ from flobc.protocol.identity import SEED_BYTES, Identity, short_id
 from flobc.protocol.messages import (
     Invitation,
     Join,
-    Request,
     countersigning_bytes,
     sign,
     verify_message,
@@ -130,23 +126,6 @@ def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> J
     return build_join(genesis, trainer, None if invitation is None else load_invitation(invitation, genesis))
 
 
-def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, join: Join, timeout_s: float) -> int:
-    """Send the request until a certified state contains the trainer, and return that state's height.
-
-    **Raises** UsageError if the chain does not admit the trainer, TransientError like ``send_requests``.
-    """
-
-    def is_admitted(state: ChainState, _: Request) -> bool:
-        if join.trainer in state.core.trainers:
-            return True
-        health_issue = find_health_issue(state, join)
-        if health_issue is not None:
-            raise UsageError(f"The chain does not admit this trainer: {health_issue}")
-        return False
-
-    return send_requests(genesis, ledger, updates, [join], is_admitted, timeout_s).height
-
-
 def find_health_issue(state: ChainState, join: Join) -> str | None:
     """Return why the chain will not grant this request unless a plan changes it, or None (CHAIN-9).
 
@@ -162,7 +141,7 @@ def find_health_issue(state: ChainState, join: Join) -> str | None:
         return f"the validators have removed the key {name}; only they can admit it again (flobc reconfigure --help)."
     if admission.mode == "allowlist":
         return (
-            f"the key {name} is not on its allowlist; use a trainer's key that flobc genesis show lists, or ask the "
+            f"the key {name} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
             "validators to add this one (flobc reconfigure --help)."
         )
     if len(core.trainers) >= admission.max_trainers:

@@ -192,7 +192,7 @@ def approve_validators(
     if len(own) < state.quorum:
         raise UsageError(
             f"Only {len(own)} of the chain's {len(present)} validators have their keys here, but {state.quorum} must "
-            "approve a change; propose it with flobc reconfigure, and let the other parties approve it."
+            "approve a change; propose it with flobc reconfigure, and approve it with the other validators' keys."
         )
     plan = build_plan(state, Changes(wanted - present, present - wanted), state.params)
     send_approvals(log, state, plan, own)

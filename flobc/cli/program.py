@@ -50,9 +50,9 @@ SECTIONS = {
         LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account"),
         LazyCommand("federation", "flobc.cli.commands.federation:federation", "new | show | change | approve"),
         LazyCommand("study", "flobc.cli.commands.study:study", "propose | show | approve | decline | cancel | export"),
-        LazyCommand("genesis", "flobc.cli.commands.genesis:genesis", "new | add | seal | show"),
+        LazyCommand("genesis", "flobc.cli.commands.genesis:genesis", "new"),
         LazyCommand(
-            "member", "flobc.cli.commands.member:member", "keygen | public-key | invite | join | forget | grant-audit"
+            "member", "flobc.cli.commands.member:member", "keygen | public-key | invite | forget | grant-audit"
         ),
         LazyCommand(
             "reconfigure", "flobc.cli.commands.reconfigure:reconfigure", "propose | approve | withdraw | status"

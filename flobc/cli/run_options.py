@@ -128,14 +128,13 @@ own_data_options = bundle(
 """Gives a command ``own: OwnData``."""
 
 
-def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_trainers: bool = True) -> Given:
+def add_own_data(given: Given, own: OwnData, what: str | None = None) -> Given:
     """Return ``given`` with the parameters that ``--data`` stands for.
 
     Args:
         given: The parameters that the user gave as options.
         own: The values of ``--data`` and its companions.
         what: A task or a path of data that the user gave without an option.
-        counts_trainers: Whether data in groups sets the number of trainers.
 
     **Raises** UsageError if options contradict each other; DataError if the data cannot be read.
     """
@@ -170,7 +169,7 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_
     groups = count_groups(data, options)
     if groups:
         implied["partition"] = "groups"
-        if counts_trainers and groups <= _MAX_TRAINERS:
+        if groups <= _MAX_TRAINERS:
             implied["trainers"] = groups
     return {**implied, **given, "task": str(task), "data_dir": data.parent}
 

@@ -42,7 +42,7 @@ def compute_code_digest(text: str) -> bytes:
 def validate_same_code(name: str, digest: bytes) -> None:
     """Check that the task ``name`` has the agreed code and requirements here, without importing it (CHAIN-30).
 
-    ``digest`` is that of a genesis or a draft. If it is empty, the name must lead to no code.
+    ``digest`` is that of a genesis. If it is empty, the name must lead to no code.
 
     **Raises** UsageError.
     """
@@ -64,7 +64,7 @@ def validate_same_code(name: str, digest: bytes) -> None:
 
 
 def get_agreed_task(name: str, digest: bytes, *, is_own: bool = False) -> Task:
-    """Return the task that a genesis or a draft names. Code with another digest is never imported (CHAIN-30).
+    """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
 
     Only the task of a run on this machine (``is_own``) may name files outside its data (CHAIN-36).
 

@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -14,12 +14,19 @@ import pytest
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.kafka import KafkaTopic
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
+from flobc.chain.block_checks import read_certified_state
+from flobc.chain.invitations import build_join, load_invitation
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
+from flobc.errors import UsageError
+from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
+from flobc.runtime.settings import find_kafka
+from tests.support.joining import wait_for_admission
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture
 from tests.support.system import LEDGERS, OPTIONS, TRAINERS, WholeSystem, whole_system
 
@@ -27,13 +34,14 @@ pytestmark = pytest.mark.slow
 
 MAX_JOINS = 2
 STOP_S = 15.0
+ADMISSION_S = 600.0
 TRAINER_NAMES = tuple(f"trainer-{index}" for index in range(TRAINERS))
 LEDGER_NAMES = tuple(f"ledger-{index}" for index in range(LEDGERS))
 
 
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    root = tmp_path_factory.mktemp("organisations") / "chain"
+    root = tmp_path_factory.mktemp("invitations") / "chain"
     operator = create_key_file(root.parent / "operator").public_key.hex()
     options = ["--admission", "invite", "--operator", operator, "--quiet"]
     assert main(["genesis", "new", "--dir", str(root), *OPTIONS, *options]) == 0
@@ -113,23 +121,19 @@ def test_an_invited_trainer_joins_a_running_chain_and_its_update_is_accepted(
             ledger.close()
 
 
-def test_a_trainer_joins_by_command_until_the_invitation_is_used_up(
-    system: WholeSystem,
-    invitation: Path,
-    ask: Callable[..., dict[str, object]],
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    for number in range(MAX_JOINS):
-        key = system.root.parent / f"asks-{number}"
-        public = create_key_file(key).public_key.hex()
-        command = ["member", "join", "--genesis", str(system.root), "--invitation", str(invitation), "--key", str(key)]
-        command += ["--kafka", system.plan.kafka, "--wait", "--ledger", ",".join(system.plan.ledgers)]
-        if number < MAX_JOINS - 1:
-            answer = ask(*command)
-            assert (answer["trainer"], answer["joined"]) == (public, True)
-        else:
-            assert main([*command, "--quiet"]) == 2
-            assert f"{MAX_JOINS} joins are used up" in capsys.readouterr().err
+def test_trainers_join_until_the_invitation_is_used_up(system: WholeSystem, invitation: Path) -> None:
+    genesis = load_genesis(system.root)
+    invited = load_invitation(invitation, genesis)
+    updates = KafkaTopic(find_kafka(system.plan.kafka, "join"), get_topic_names(genesis)[1])
+    with updates, closing(LedgerClient(system.plan.ledgers)) as ledger:
+        for number in range(MAX_JOINS):
+            join = build_join(genesis, create_key_file(system.root.parent / f"asks-{number}"), invited)
+            if number < MAX_JOINS - 1:
+                wait_for_admission(genesis, ledger, updates, join, ADMISSION_S)
+                assert join.trainer in read_certified_state(genesis, ledger).core.trainers
+            else:
+                with pytest.raises(UsageError, match=f"{MAX_JOINS} joins are used up"):
+                    wait_for_admission(genesis, ledger, updates, join, ADMISSION_S)
 
 
 def read_store(address: str, system: WholeSystem) -> LedgerStores:

@@ -1,4 +1,4 @@
-"""``flobc member``: a member's key, and its requests to a running chain: to join, to forget, to grant an audit."""
+"""``flobc member``: a member's key, invitations, and requests to forget updates or to grant an audit."""
 
 from __future__ import annotations
 
@@ -10,15 +10,13 @@ import click
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import create_key_file, create_private_file, is_private, load_key_file
 from flobc.adapters.grpc import LedgerClient
-from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.block_checks import read_certified_block, read_certified_state
-from flobc.chain.invitations import create_invitation, find_health_issue, find_join, wait_for_admission
-from flobc.chain.member_requests import send_request
+from flobc.chain.invitations import create_invitation
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.cli.chain_location import read_genesis
-from flobc.cli.click_extensions import Group, argument, flag, option
+from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.running_chain import RunningChain, load_members, request_options
 from flobc.cli.shared_options import (
@@ -26,21 +24,18 @@ from flobc.cli.shared_options import (
     HEIGHT,
     PATH,
     genesis_option,
-    kafka_option,
     ledger_option,
-    timeout_option,
 )
 from flobc.config.value_types import ValueType, digest, whole
 from flobc.errors import UsageError
 from flobc.node.retention import compute_updates_window_s
-from flobc.ports.topics import get_topic_names
 from flobc.protocol.consensus.access_grants import count_approvals
 from flobc.protocol.consensus.erasure import get_forgotten_before
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
-from flobc.protocol.messages import Forget, Grant, Join, Request, sign
-from flobc.runtime.settings import find_kafka, find_tls, split_addresses
+from flobc.protocol.messages import Forget, Grant, Request, sign
+from flobc.runtime.settings import find_tls, split_addresses
 from flobc.text_formatting import show_count
 
 
@@ -104,58 +99,6 @@ def _read_state(genesis: Genesis, ledger: str | None) -> ChainState:
         return build_initial_state(genesis)
     with closing(LedgerClient(split_addresses(ledger), find_tls())) as client:
         return read_certified_state(genesis, client)
-
-
-@member.command(example="member join --genesis chain --invitation for-clinic.json --key trainer --kafka kafka:9092")
-@genesis_option(required=True)
-@option("--key", FILE, "the trainer's secret key", "key_file", required=True)
-@option("--invitation", FILE, "the file that flobc member invite wrote; not needed if the chain's admission is open")
-@kafka_option(required=True)
-@flag("--wait", "wait until a block admits the trainer; requires --ledger")
-@ledger_option()
-@timeout_option(default=600.0)
-def join(
-    genesis_path: Path,
-    key_file: Path,
-    invitation: Path | None,
-    kafka: str,
-    wait: bool,
-    ledger: str | None,
-    timeout_s: float,
-    console: Console,
-) -> None:
-    """Ask a running chain to admit a trainer."""
-    genesis = read_genesis(genesis_path)
-    if wait != (ledger is not None):
-        raise UsageError(
-            "--wait and --ledger must be given together: --wait asks the ledger whether the trainer is admitted."
-        )
-    trainer = load_key_file(key_file)
-    name = short_id(trainer.public_key)
-    request = find_join(genesis, trainer, invitation)
-    if request is None:
-        raise UsageError(f"The key {name} belongs to a trainer in the genesis, so this trainer need not join.")
-    obstacle = find_health_issue(build_initial_state(genesis), request) if ledger is None else None
-    if obstacle is not None:
-        raise UsageError(f"By its genesis, the chain does not admit this trainer: {obstacle}")
-    height = _publish(genesis, request, kafka, ledger, timeout_s, console)
-    shown = f"{name} is admitted by block {height}."
-    if height is None:
-        shown = f"{name} asked to join. A later block admits it; to wait for that block, use --wait and --ledger."
-    console.answer({"trainer": trainer.public_key.hex(), "joined": height is not None, "height": height}, shown)
-
-
-def _publish(
-    genesis: Genesis, request: Join, kafka: str, ledger: str | None, timeout_s: float, console: Console
-) -> int | None:
-    """Publish the request. Return the height that admits the trainer, or None without ``--wait``."""
-    with KafkaTopic(find_kafka(kafka, "join"), get_topic_names(genesis)[1]) as topic:
-        if ledger is None:
-            send_request(topic, request)
-            return None
-        with closing(LedgerClient(split_addresses(ledger), find_tls())) as client:
-            console.say("Waiting for a block that admits the trainer ...")
-            return wait_for_admission(genesis, client, topic, request, timeout_s)
 
 
 @member.command(example="member forget --genesis chain --key trainer --kafka kafka:9092 --ledger ledger:7100")

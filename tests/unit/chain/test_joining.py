@@ -23,7 +23,6 @@ from flobc.chain.invitations import (
     find_health_issue,
     find_join,
     load_invitation,
-    wait_for_admission,
 )
 from flobc.chain.member_requests import send_requests
 from flobc.cli.main import main
@@ -35,6 +34,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, encode_record, verify_message
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
+from tests.support.joining import wait_for_admission
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_stores import MemoryStates
 from tests.support.selection import slow_except
@@ -124,9 +124,8 @@ def test_invalid_only_the_operator_of_a_chain_that_invites_does(tmp_path: Path) 
 
 
 def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    operator, trainer = tmp_path / "operator", tmp_path / "trainer"
+    operator = tmp_path / "operator"
     public = create_key_file(operator).public_key
-    create_key_file(trainer)
     params = build_params(mode="invite")
     genesis = replace(INVITE, params=replace(params, admission=replace(params.admission, operator=public)))
     (tmp_path / "genesis").write_bytes(encode(genesis))
@@ -140,14 +139,6 @@ def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest
         (["member", "invite", *common, "--until-height", "9"], "never overwritten"),
         (["member", "invite", *common, "--until-height", "soon"], "--until-height must be a whole number"),
         (["member", "invite", *common], "needs --until-height"),
-        (
-            ["member", "join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1"],
-            "needs an invitation of the chain's operator",
-        ),
-        (
-            ["member", "join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1", "--wait"],
-            "must be given together",
-        ),
     ):
         assert main(arguments) == 2
         assert sentence in capsys.readouterr().err

@@ -12,6 +12,7 @@ from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.commands import up_down
 from flobc.cli.main import main
 from flobc.protocol.genesis import get_chain_id
+from flobc.task_api.train_settings import decode_budget
 
 SMALL = ["--task", "synthetic", "--trainers", "3", "--validators", "4", "--seed", "7", "--quiet"]
 
@@ -114,3 +115,40 @@ def test_a_genesis_takes_rounds_only_if_something_follows_from_them(
 ) -> None:
     assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL, "--rounds", "5", *options.split()]) == code
     assert ("takes --rounds only" in capsys.readouterr().err) == bool(code)
+
+
+def test_all_trainers_learn_the_privacy_budget(tmp_path: Path) -> None:
+    """PRIV-17: the genesis states it, because otherwise every operator would have to set it."""
+    options = ("--task", "digits:softmax", "--dp-epsilon", "8", "--rounds", "30", "--quiet")
+    assert main(["genesis", "new", "--dir", str(tmp_path), *options]) == 0
+    assert decode_budget(load_genesis(tmp_path).training) == 8
+
+
+def test_the_key_of_the_operator_may_be_a_file(tmp_path: Path) -> None:
+    key = create_key_file(tmp_path / "key").public_key
+    (tmp_path / "key.pub").write_text(key.hex() + "\n")
+    options = ("--admission", "invite", "--operator", str(tmp_path / "key.pub"))
+    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), *SMALL, *options]) == 0
+    assert load_genesis(tmp_path / "chain").params.admission.operator == key
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ("", "needs --dir"),
+        ("--dir chain --admission invited", "did you mean 'invite'?"),
+        ("--dir chain --admission invite", "--operator KEY"),
+        ("--dir chain --admission invite --operator abc", "--operator must be a public key of 64 hex digits or a file"),
+        ("--dir chain --admission invite --operator key", "is a secret key"),
+        ("--dir chain --admission invite --operator letter", "holds no public key"),
+    ],
+)
+def test_invalid_options_write_nothing(
+    tmp_path: Path, options: str, sentence: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    create_key_file(Path("key"))
+    Path("letter").write_text("dear sir")
+    assert main(["genesis", "new", *SMALL, *options.split()]) == 2
+    assert sentence in capsys.readouterr().err
+    assert not Path("chain").exists()

@@ -192,21 +192,14 @@ def test_a_run_agrees_on_the_sizes_of_its_shards_and_resumes(tmp_path: Path, cap
     )
 
 
-def test_a_genesis_and_a_draft_give_each_size_to_its_trainer(tmp_path: Path, capsys: pytest.CaptureFixture[str]):
+def test_a_genesis_gives_each_size_to_its_trainer(tmp_path: Path, capsys: pytest.CaptureFixture[str]):
     made = call(
         capsys, "genesis", "new", "--dir", tmp_path / "a", "--task", TASK, "--trainers", 3, "--sizes", "900,0,50"
     )
     keys = [load_key_file(tmp_path / "a" / "nodes" / f"trainer-{at}" / "key").public_key for at in range(3)]
-    draft = tmp_path / "draft.json"
-    call(capsys, "genesis", "new", "--draft", draft, "--task", TASK)
-    trainers = [word for key in keys[1:] for word in ("--trainer", key.hex())]
-    call(capsys, "genesis", "add", draft, "--trainer", keys[0].hex(), "--sizes", 900, "--validator", KEYS[0].hex())
-    call(capsys, "genesis", "add", draft, *trainers, "--sizes", "0,50")
-    call(capsys, "genesis", "seal", draft, "--dir", tmp_path / "b")
-    for name in ("a", "b"):
-        assert get_sizes(load_genesis(tmp_path / name).params) == {keys[0]: 900, keys[2]: 50}
-    for name in ("a", "b", "draft.json"):
-        assert call(capsys, "genesis", "show", tmp_path / name)["influence"] == made["influence"]
+    genesis = load_genesis(tmp_path / "a")
+    assert get_sizes(genesis.params) == {keys[0]: 900, keys[2]: 50}
+    assert describe_influence(genesis.params, genesis.trainers) == made["influence"]
     assert made["influence"].startswith("one trainer at most 95% of the weight and a step of 8.04 median lengths")
 
 
@@ -217,7 +210,6 @@ def test_a_genesis_and_a_draft_give_each_size_to_its_trainer(tmp_path: Path, cap
         ("run --dir chain --sizes 1,-2", "a whole number for each trainer"),
         ("run --dir chain --sizes shards --weight-by equal", "--sizes has no effect"),
         ("genesis new --dir chain --sizes shards", "a number for each trainer"),
-        ("genesis new --draft chain --sizes 1,2", "flobc genesis add"),
     ],
 )
 def test_invalid_request_for_sizes(line, words, tmp_path, capsys, monkeypatch):

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.key_files import create_key_file
 from tests.support.chart import ROOT
 
 pytestmark = pytest.mark.slow
@@ -28,15 +27,12 @@ def run(folder: Path, module: str, *arguments: str, **variables: str) -> subproc
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A chain, a run and a draft of a task, whose code changed afterwards. It now leaves a file if it runs."""
+    """A chain and a run of a task, whose code changed afterwards. It now leaves a file if it runs."""
     folder = tmp_path_factory.mktemp("task")
     shutil.copy(ROOT / "examples" / "numpy_task.py", folder / "task.py")
-    keys = {role: create_key_file(folder / role).public_key.hex() for role in ("trainer", "validator")}
     for line in (
         "genesis new --task task.py --dir chain --trainers 1 --validators 1",
         "run task.py --dir run --rounds 2 --trainers 2",
-        "genesis new --task task.py --draft draft.json",
-        f"genesis add draft.json --trainer {keys['trainer']} --validator {keys['validator']}",
     ):
         done = run(folder, "flobc.cli.main", *line.split())
         assert done.returncode == 0, done.stderr
@@ -65,13 +61,20 @@ def test_invalid_code_of_a_service(folder: Path, role: str) -> None:
 
 @pytest.mark.parametrize(
     "line",
-    ["genesis seal draft.json --dir sealed", "run task.py --dir run --rounds 3 --trainers 2", "model evaluate run"],
+    ["run task.py --dir run --rounds 3 --trainers 2", "model evaluate run"],
 )
 def test_invalid_code_of_a_command(folder: Path, line: str) -> None:
     done = run(folder, "flobc.cli.main", *line.split())
     assert done.returncode == 2
     assert SENTENCE in done.stderr
-    assert not (folder / "sealed").exists()
+    assert not (folder / MARKER).exists()
+
+
+def test_invalid_code_for_the_first_model(folder: Path, tmp_path: Path) -> None:
+    done = run(folder, "flobc.ops.k8s_jobs", "build-first-model", "chain/genesis", str(tmp_path), "0")
+    assert done.returncode == 2
+    assert SENTENCE in done.stderr
+    assert not list(tmp_path.iterdir())
     assert not (folder / MARKER).exists()
 
 
