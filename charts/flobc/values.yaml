@@ -61,7 +61,7 @@ data:
 
 # The chain's genesis and keys.
 genesis:
-  # Create genesis and keys in a Job; false for a genesis that several parties created together.
+  # Create genesis and keys in a Job; false for a chain that was created elsewhere.
   create: true
   # The ConfigMap with the entry `genesis`, if `create` is false.
   existingConfigMap: ""
@@ -102,7 +102,7 @@ trainers:
   # The shortest time between the starts of two rounds, in milliseconds. At 500, digits needs about one core. At 0, it
   # uses all that it can get, as a load test should. Longer rounds are not delayed.
   minIntervalMs: 500
-  # The index of the first pod, if other releases of the same chain use the lower ones.
+  # The index of the first pod. A release of invited trainers sets it to use other shards than the owner's trainers.
   firstIndex: 0
   # The Secret with the keys `trainer-N`; "" for the one that the genesis Job creates. Trainers without a key create one.
   existingKeysSecret: ""
@@ -145,12 +145,6 @@ validators:
   # The number of validators; null means 2, the number of `data.parties`, or the validators' part by `ratio`.
   # Below 4, the chain tolerates no failure.
   replicas: null
-  # The index of the first validator, if other releases of the same chain use the lower ones.
-  firstIndex: 0
-  # The number of validators in the whole chain; null if this release runs all of them.
-  total: null
-  # gRPC addresses (HOST:PORT) of validators outside this release, from which models are downloaded.
-  peers: []
   # The number of processes per validator that score updates.
   scorers: 1
   # Keep all settled updates on each validator's volume as well. The volume then grows without limit.
@@ -458,7 +452,7 @@ networkPolicy:
   kubernetesPorts: [443, 6443]
   # The ports of an HTTP proxy that trainers use (FLOBC_HTTP_PROXY in `trainers.extraEnv`).
   proxyPorts: []
-  # Other clients of validators, ledgers and the bundled Kafka, such as other parties' pods; as `from` in a NetworkPolicy.
+  # Other clients of validators, ledgers and the bundled Kafka, such as invited trainers; as `from` in a NetworkPolicy.
   peers: []
   # Other clients of ledgers, as `from` in a NetworkPolicy.
   clients: []

@@ -246,18 +246,12 @@
 {{- $validators := include "flobc.validators" . | int -}}
 {{- $trainers := include "flobc.trainers" . | int -}}
 {{- $genesis := $values.genesis -}}
-{{- if lt (include "flobc.validatorsOfChain" . | int) (add $validators (int $values.validators.firstIndex) | int) -}}
-{{- fail (printf "validators.total %d is smaller than the number in this release with firstIndex %d; set it to the number in the whole chain." (int $values.validators.total) (int $values.validators.firstIndex)) -}}
-{{- end -}}
 {{- if $genesis.create -}}
 {{- if $genesis.existingConfigMap -}}
 {{- fail "genesis.existingConfigMap is set, but genesis.create is true and would create another chain; set genesis.create to false, or omit existingConfigMap." -}}
 {{- end -}}
 {{- if not $validators -}}
 {{- fail "validators.replicas is 0, so the new chain could never seal a block; increase it, or set genesis.create to false to join another party's chain." -}}
-{{- end -}}
-{{- if or $values.validators.firstIndex (ne (include "flobc.validatorsOfChain" . | int) $validators) -}}
-{{- fail "validators.firstIndex and validators.total are for a genesis of several parties, but genesis.create makes one for this release only; omit them, or set genesis.create to false." -}}
 {{- end -}}
 {{- if $values.trainers.firstIndex -}}
 {{- fail "trainers.firstIndex is for a release that joins another party's chain, but genesis.create makes founders from trainer-0 on, which would never run; omit it, or set genesis.create to false." -}}
@@ -329,7 +323,7 @@
 {{- end -}}
 {{- end -}}
 {{- if and (include "flobc.hasLedgers" .) (not (include "flobc.validatorAddresses" .)) -}}
-{{- fail "validators.peers is empty and this release has no validators, so its ledgers could not download models; add peers, or set ledgers.replicas to 0." -}}
+{{- fail "ledgers.replicas is above 0, but this release has no validators from which its ledgers could download models; set it to 0, and name the owner's ledgers in ledgers.external." -}}
 {{- end -}}
 {{- end -}}
 

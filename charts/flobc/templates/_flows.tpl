@@ -78,8 +78,6 @@
 {{- end -}}
 {{- else if eq .role "ledger" -}}
 {{- $found = $values.ledgers.external -}}
-{{- else if eq .role "validator" -}}
-{{- $found = $values.validators.peers -}}
 {{- else if eq .role "collector" -}}
 {{- $found = list $values.tracing.endpoint -}}
 {{- else if and (eq .role "store") (hasPrefix "s3://" $values.archive.to) -}}

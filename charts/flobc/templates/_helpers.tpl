@@ -70,18 +70,13 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- end -}}
 {{- end -}}
 
-{{/* The number of validators in this release. */}}
+{{/* The number of validators. */}}
 {{- define "flobc.validators" -}}
 {{- if .Values.ratio -}}
 {{- sub (include "flobc.nodes" . | int) (include "flobc.trainers" . | int) -}}
 {{- else if kindIs "invalid" .Values.validators.replicas -}}{{ len .Values.data.parties | default 2 }}
 {{- else -}}{{ int .Values.validators.replicas }}
 {{- end -}}
-{{- end -}}
-
-{{/* The number of validators in the whole chain, including other releases. */}}
-{{- define "flobc.validatorsOfChain" -}}
-{{- .Values.validators.total | default (add (include "flobc.validators" . | int) (int .Values.validators.firstIndex)) | int -}}
 {{- end -}}
 
 {{/* The number of validators that may be down: n - quorum(n), with quorum(n) = floor(2n/3) + 1. Takes n. */}}
@@ -111,7 +106,7 @@ replicas: {{ $live.spec.replicas }}
 {{- end -}}
 {{- end -}}
 
-{{/* Addresses of all validators, in this release (by their stable names) and elsewhere. */}}
+{{/* Addresses of all validators, by their stable names. */}}
 {{- define "flobc.validatorAddresses" -}}
 {{- $name := printf "%s-validator" (include "flobc.name" .) -}}
 {{- $addresses := list -}}
@@ -120,7 +115,7 @@ replicas: {{ $live.spec.replicas }}
 {{- $addresses = append $addresses (printf "%s-%d.%s.%s.svc:7000" $set.name (add $set.first .) $name $.Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
-{{- concat $addresses .Values.validators.peers | join "," -}}
+{{- join "," $addresses -}}
 {{- end -}}
 
 {{/* Addresses of the ledgers for trainers and the explorer, in this release and elsewhere. */}}

@@ -49,9 +49,6 @@
     {{- include "flobc.indexVariable" . | nindent 4 }}
     - {name: PER_POD, value: {{ eq .role "trainer" | ternary .root.Values.trainers.perPod 1 | quote }}}
     {{- if eq .role "validator" }}
-    {{- if .root.Values.validators.peers }}
-    - {name: HAS_PEERS, value: "yes"}
-    {{- end }}
     - {name: SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}
     - {name: OMP_NUM_THREADS, value: "1"}
     {{- if include "flobc.hasData" . }}

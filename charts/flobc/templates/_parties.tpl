@@ -4,7 +4,7 @@
 {{/* The StatefulSets of trainers or validators, as a list of name, first, count and party. Takes root and role. */}}
 {{- define "flobc.statefulSets" -}}
 {{- $name := printf "%s-%s" (include "flobc.name" .root) .role -}}
-{{- $first := int (get .root.Values (printf "%ss" .role)).firstIndex -}}
+{{- $first := eq .role "trainer" | ternary .root.Values.trainers.firstIndex 0 | int -}}
 {{- $count := include (printf "flobc.%ss" .role) .root | int -}}
 {{- $sets := list -}}
 {{- range $index, $party := .root.Values.data.parties -}}

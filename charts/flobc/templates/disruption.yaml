@@ -1,8 +1,8 @@
 {{- if .Values.podDisruptionBudgets.enabled }}
 {{- $name := include "flobc.name" . }}
-{{- $spare := include "flobc.spareValidators" (include "flobc.validatorsOfChain" .) | int }}
+{{- $spare := include "flobc.spareValidators" (include "flobc.validators" .) | int }}
 {{- /* Below 4 validators the chain needs all of them. A budget would block node drains forever, so there is none. */}}
-{{- if and (include "flobc.validators" . | int) (ge $spare 1) }}
+{{- if ge $spare 1 }}
 {{- $ids := dict "root" . "role" "validator" }}
 ---
 apiVersion: policy/v1

@@ -101,7 +101,7 @@ def build_first_model(arguments: Sequence[str]) -> None:
     """Compute a chain's first model again, as its creator did. The arguments are GENESIS, FOLDER and SEED.
 
     Every validator does this, because a model is too large for a ConfigMap. **Raises** UsageError if this machine
-    computes another model, unless validators of other releases can provide the right one (HAS_PEERS).
+    computes another model.
     """
     genesis = load_genesis_file(Path(arguments[0]))
     models = FileModels(Path(arguments[1]))
@@ -111,16 +111,12 @@ def build_first_model(arguments: Sequence[str]) -> None:
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(get_data_directory(), int(arguments[2])))
     first = compute_first_model(task, genesis.model, int(arguments[2]))
-    problem = f"With the seed {arguments[2]}, this machine computes another first model than the chain's"
-    if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
-        models.put(genesis.initial_model, first)
-    elif "HAS_PEERS" in os.environ:
-        print(f"{problem}, so the validator will fetch it from validators.peers.", file=sys.stderr)
-    else:
+    if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
         raise UsageError(
-            f"{problem}; correct chain.seed, or run validators on machines with the processor type on which the chain "
-            "was created."
+            f"With the seed {arguments[2]}, this machine computes another first model than the chain's; correct "
+            "chain.seed, or run validators on machines with the processor type on which the chain was created."
         )
+    models.put(genesis.initial_model, first)
 
 
 def create_chain(root: Path, options: Sequence[str]) -> None:

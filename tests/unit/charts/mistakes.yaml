@@ -47,7 +47,6 @@
 - {names: ledgers.autoscaling.cpuPercent, values: {ledgers: {autoscaling: {enabled: true, cpuPercent: 0}}}}
 - {names: genesis.invitation.untilHeight, values: {genesis: {invitation: {untilHeight: 0}}}}
 - {names: trainers.replicas, values: {trainers: {replicas: 1000000}}}
-- {names: validators.peers, values: {validators: {peers: ["north:99999"]}}}
 - {names: kafka.bundled.storage, use: "256Mi", values: {kafka: {bundled: {storage: 1Mi}}}}
 - {names: validators.storage, use: "128Mi", values: {validators: {storage: 10Mi}}}
 - {names: redis.bundled.storage, use: "1Gi", values: {redis: {bundled: {storage: 100Mi}}}}
@@ -247,7 +246,6 @@
   values: {ledgers: {podLabels: {a: this-label-value-is-much-longer-than-the-sixty-three-characters-allowed}}}
 - {names: ledgers.external, values: {ledgers: {external: ["north"]}}}
 - {names: ledgers.external, values: {ledgers: {external: ["north:7000", "north:7000"]}}}
-- {names: validators.peers, values: {validators: {peers: ["https://north:7000"]}}}
 - {names: grpc.tls.explorer, values: {grpc: {tls: {trainer: a, validator: b, ledger: c, explorer: "d.crt/e"}}}}
 - names: redis.external.clientCertificate
   values: {redis: {mode: external, external: {address: "r:1", clientCertificate: true, existingSecret: s}}}

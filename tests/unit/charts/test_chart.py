@@ -291,11 +291,10 @@ def test_a_budget_leaves_a_quorum(example: str) -> None:
     release = values.get("fullnameOverride", "r1-flobc")
     names = [name for name in list_names(items, "StatefulSet") if name.startswith(f"{release}-validator")]
     own = sum(find(items, "StatefulSet", name)["spec"]["replicas"] for name in names)
-    total = values.get("validators", {}).get("total") or own
-    if total < 4 or not own:
+    if own < 4:
         assert f"{release}-validator" not in budgets
     else:
-        assert total - budgets[f"{release}-validator"]["maxUnavailable"] >= 2 * total // 3 + 1
+        assert own - budgets[f"{release}-validator"]["maxUnavailable"] >= 2 * own // 3 + 1
     more_than_one = values.get("ledgers", {}).get("replicas", 1) > 1 or "autoscaling" in values.get("ledgers", {})
     assert (f"{release}-ledger" in budgets) is more_than_one
     assert (f"{release}-explorer" in budgets) is (values.get("explorer", {}).get("replicas", 1) > 1)
@@ -330,7 +329,7 @@ def test_a_founder_never_starts_without_its_key(example: str) -> None:
     for name, labels, pod in list_pods(render_example(example)):
         if labels["app.kubernetes.io/component"] in ("trainer", "validator"):
             (keys,) = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "keys"]
-            assert keys.get("optional", False) is (example == "organisation" and name.endswith("trainer")), name
+            assert keys.get("optional", False) is (example == "invited" and name.endswith("trainer")), name
             invitations = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "invitation"]
             for invitation in invitations:
                 is_invited = values.get("genesis", {}).get("admission", "invite") == "invite"

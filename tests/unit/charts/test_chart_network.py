@@ -103,9 +103,7 @@ def test_what_is_outside_is_reached_at_its_ports_alone() -> None:
     assert list_outside(render_example("replicated"), "ledger") == {53, 26379, 6379}
     behind_proxy = render({"networkPolicy": {"proxyPorts": [3128]}})
     assert (list_outside(behind_proxy, "trainer"), list_outside(behind_proxy, "validator")) == ({53, 3128}, {53})
-    organisation = render_example("organisation")
-    assert list_outside(organisation, "validator") == {53, 9092, 7000}
-    assert list_outside(organisation, "trainer") == {53, 9092, 7000}
+    assert list_outside(render_example("invited"), "trainer") == {53, 9092, 7000}
     assert list_outside(render_example("explorer"), "explorer") == {53, 7000, 7443}
 
 

@@ -76,8 +76,10 @@ def test_approvals_are_sent_with_a_validators_access_to_kafka() -> None:
     assert [job[name] for name in access] == [validator[name] for name in access]
 
 
-def test_a_release_of_one_of_several_parties_approves_nothing() -> None:
-    assert not list_names(render_example("organisation"), "Job")
+def test_a_release_that_did_not_create_its_chain_approves_nothing() -> None:
+    genesis = {"create": False, "existingConfigMap": "chain", "invitation": {"existingSecret": "invitation"}}
+    assert not list_names(render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}}), "Job")
+    assert not list_names(render_example("invited"), "Job")
 
 
 def test_a_job_that_refuses_is_not_tried_again() -> None:

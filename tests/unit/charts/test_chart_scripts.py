@@ -132,9 +132,7 @@ def test_the_first_model_is_computed_by_each_validator(api: Api, tmp_path: Path)
     wrong = enrol(tmp_path, "validator", 0, seed=8)
     assert wrong.returncode == 2
     assert "correct chain.seed" in wrong.stderr
-    fetching = enrol(tmp_path, "validator", 0, seed=8, HAS_PEERS="yes")
-    assert (fetching.returncode, list((tmp_path / "data" / "models").iterdir())) == (0, [])
-    assert "will fetch it from validators.peers" in fetching.stderr
+    assert not list((tmp_path / "data" / "models").iterdir())
     assert enrol(tmp_path, "validator", 0, seed=7).returncode == 0
     genesis = load_genesis_file(tmp_path / "data" / "genesis")
     first = FileModels(tmp_path / "data" / "models").get(genesis.initial_model)

@@ -202,12 +202,10 @@ def test_a_job_may_scale_what_it_scales_and_nothing_else() -> None:
     }
 
 
-def test_an_organisation_has_its_own_part_of_the_shards_and_asks_the_others() -> None:
-    items = render_example("organisation")
-    validators = find(items, "StatefulSet", "r1-flobc-validator")["spec"]
-    assert (validators["ordinals"]["start"], validators["replicas"]) == (2, 2)
-    own = [f"r1-flobc-validator-{index}.r1-flobc-validator.prod.svc:7000" for index in (2, 3)]
-    assert list_validator_addresses(items) == own + load_values("organisation")["validators"]["peers"]
+def test_invited_trainers_have_their_own_shards_and_ask_the_ledgers_of_the_owner() -> None:
+    items = render_example("invited")
+    trainers = find(items, "StatefulSet", "r1-flobc-trainer")["spec"]
+    assert (trainers["ordinals"]["start"], trainers["replicas"]) == (4, 3)
     assert get_environment(get_pod(items, "r1-flobc-trainer"))["FLOBC_LEDGERS"] == "north-flobc-ledger.north.svc:7000"
     assert not any("genesis" in name for kind in ("Job", "Role", "Secret") for name in list_names(items, kind))
 

@@ -36,9 +36,7 @@
 - {names: trainers.podLabels, values: {trainers: {podLabels: {app.kubernetes.io/instance: another}}}}
 - {names: trainers.resources.limit, values: {trainers: {resources: {limit: {memory: 1Gi}}}}}
 - {names: trainers.resources.limits.gpu, values: {trainers: {resources: {limits: {gpu: 1}}}}}
-- {names: validators.total, values: {validators: {total: 0}}}
 - {names: validators.scorers, values: {validators: {scorers: 0}}}
-- {names: "validators.peers[0]", values: {validators: {peers: [north]}}}
 - {names: validators.keepPayloads, values: {validators: {keepPayloads: "true"}}}
 - {names: "ledgers.external[0]", values: {ledgers: {external: ["http://ledger:7000"]}}}
 - {names: ledgers.service.type, values: {ledgers: {service: {type: Ingress}}}}
@@ -80,7 +78,6 @@
 - {names: validators.replicas, values: {validators: {replicas: 0}}}
 - {names: validators.replicas, values: {nodes: 10, ratio: "1:0"}}
 - {names: validators.total, values: {validators: {total: 9}}}
-- {names: validators.total 3, values: {validators: {replicas: 4, total: 3}}}
 - {names: validators.firstIndex, values: {validators: {firstIndex: 2}}}
 - {names: trainers.firstIndex, values: {trainers: {firstIndex: 4}}}
 - {names: genesis.founders, values: {genesis: {admission: allowlist}}}
@@ -112,7 +109,7 @@
 - {names: redis.external.user, values: {redis: {mode: external, external: {address: "r:6379", user: ledger}}}}
 - {names: redis.external.clientCertificate, values: {redis: {mode: external, external: {address: "r:6379", clientCertificate: true}}}}
 - {names: ledgers.replicas, values: {ledgers: {replicas: 0}}}
-- names: validators.peers
+- names: ledgers.replicas
   values:
     genesis: {create: false, existingConfigMap: chain}
     validators: {replicas: 0}

@@ -1,0 +1,16 @@
+# Trainers that join another owner's chain by invitation, and use that owner's Kafka and ledgers.
+genesis:
+  create: false
+  existingConfigMap: shared-chain
+  invitation: {existingSecret: our-invitation}
+trainers: {replicas: 3, firstIndex: 4}
+validators: {replicas: 0}
+ledgers:
+  replicas: 0
+  external: ["north-flobc-ledger.north.svc:7000"]
+explorer: {enabled: false}
+kafka:
+  mode: external
+  external: {address: "north-flobc-kafka.north.svc:9092"}
+redis:
+  mode: external
