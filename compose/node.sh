@@ -19,7 +19,7 @@ fi
 name=$role-$number
 if [ ! -e "$data/key" ]; then
     rm -f "$data/key.new"
-    python -m flobc.cli.main member keygen --quiet "$data/key.new" >"$data/public"
+    python -m flobc.cli.main ops member keygen --quiet "$data/key.new" >"$data/public"
     mv "$data/key.new" "$data/key"
 fi
 mkdir -p /chain/public

@@ -56,7 +56,7 @@ def build_definitions(templates: Path) -> dict[str, Schema]:
 
 
 def list_flags() -> list[str]:
-    """Return the options of ``flobc genesis new`` that ``chain.options`` may contain."""
+    """Return the options of ``flobc ops genesis`` that ``chain.options`` may contain."""
     names = {parameter.name for parameter in list_options("system")} - {"attack"}  # the images contain none
     return sorted(flag for name in names - SET_BY_THE_CHART for flag in PARAMETERS[name].flags)
 

@@ -23,13 +23,13 @@ HEAD = """# Parameters
 
 `make docs` generates this page from the declarations in the code; do not edit it.
 
-`flobc run`, `up` and `genesis new` accept these options, and `reconfigure propose` those of the chain. Python, scenario
-files and load plans do too: write `--majority-ratio 60%` as `majority_ratio: 60%`. In a scenario, write options of the
-federation and of the chain in the section `run`, and options of local training in the section `training`. In a load
-plan, write options in the section `system`; the plan itself sets the numbers of trainers and validators. Times and
-shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the command line, a number without a unit means seconds, or
-a part of 1 such as `0.3`. In a file, `--no-encryption` is `encryption: false`. A rule takes its own arguments after a
-colon: `--aggregator multi_krum:byzantine=20%,m=3`.
+`flobc run`, `up` and `ops genesis` accept these options, and `ops reconfigure propose` those of the chain. Python,
+scenario files and load plans do too: write `--majority-ratio 60%` as `majority_ratio: 60%`. In a scenario, write
+options of the federation and of the chain in the section `run`, and options of local training in the section
+`training`. In a load plan, write options in the section `system`; the plan itself sets the numbers of trainers and
+validators. Times and shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the command line, a number without a
+unit means seconds, or a part of 1 such as `0.3`. In a file, `--no-encryption` is `encryption: false`. A rule takes its
+own arguments after a colon: `--aggregator multi_krum:byzantine=20%,m=3`.
 
 The same values give the same settings in all these ways. Each step of this list replaces the values of those before it:
 

@@ -43,7 +43,7 @@ chain:
   task: digits
   # The seed for the data shards and the first model.
   seed: 0
-  # Additional options of `flobc genesis new`, such as ["--sync", "ssp", "--codec", "sign"]. Most can change later,
+  # Additional options of `flobc ops genesis`, such as ["--sync", "ssp", "--codec", "sign"]. Most can change later,
   # but not the codec.
   options: []
 

@@ -52,7 +52,7 @@ def create_invitation(
     if admission.mode != "invite":
         raise UsageError(
             f"This chain's admission is {admission.mode!r}, so it accepts no invitations; its validators can "
-            "change that (flobc reconfigure --help)."
+            "change that (flobc ops reconfigure --help)."
         )
     if admission.operator != operator.public_key:
         expected = "nobody" if admission.operator is None else short_id(admission.operator)
@@ -78,7 +78,7 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
     except OSError as error:
         raise DataError(f"Cannot read the invitation {path}: {error.strerror}; check its permissions.") from error
     if text is None:
-        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc member invite")
+        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc ops member invite")
     try:
         invited = _read_invited(text)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError):
@@ -138,18 +138,20 @@ def find_health_issue(state: ChainState, join: Join) -> str | None:
     if join.trainer in state.validators:
         return f"the key {name} is a validator of this chain; a trainer needs a key of its own."
     if join.trainer in core.removed:
-        return f"the validators have removed the key {name}; only they can admit it again (flobc reconfigure --help)."
+        return (
+            f"the validators have removed the key {name}; only they can admit it again (flobc ops reconfigure --help)."
+        )
     if admission.mode == "allowlist":
         return (
             f"the key {name} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
-            "validators to add this one (flobc reconfigure --help)."
+            "validators to add this one (flobc ops reconfigure --help)."
         )
     if len(core.trainers) >= admission.max_trainers:
         return f"the chain has {len(core.trainers)} trainers, which is its maximum."
     if admission.mode == "open":
         return None
     if invitation is None or invitation.operator != admission.operator:
-        return f"the key {name} needs an invitation of the chain's operator (flobc member invite); give its file."
+        return f"the key {name} needs an invitation of the chain's operator (flobc ops member invite); give its file."
     if core.height >= invitation.expires_height:
         return f"the invitation expired at height {invitation.expires_height}; ask the operator for a new one."
     if core.invitations.get(invitation.invite_key, 0) >= invitation.max_joins:

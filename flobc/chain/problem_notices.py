@@ -61,14 +61,14 @@ _SMALL = {
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
     "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",
 }
-_OTHER_RULE = "If its data only differs, change --aggregator with flobc reconfigure."
+_OTHER_RULE = "If its data only differs, change --aggregator with flobc ops reconfigure."
 _PLAN_ADVICE = {
     "rule": _OTHER_RULE,
     "reweighted": _OTHER_RULE,
-    "clipped": "If the site has far more examples, agree on them with --sizes in flobc reconfigure.",
-    "equal": "To change that, choose --weight-by examples with flobc reconfigure.",
-    "claim": "If the claim is true, agree on it with --sizes in flobc reconfigure.",
-    "stopped": "Start it again, or remove it with flobc reconfigure.",
+    "clipped": "If the site has far more examples, agree on them with --sizes in flobc ops reconfigure.",
+    "equal": "To change that, choose --weight-by examples with flobc ops reconfigure.",
+    "claim": "If the claim is true, agree on it with --sizes in flobc ops reconfigure.",
+    "stopped": "Start it again, or remove it with flobc ops reconfigure.",
 }
 """Advice to change the chain, by cause. A study gets none, because its sites consented to fixed settings."""
 

@@ -102,7 +102,7 @@ def _validate_training(genesis: Genesis, training: str) -> None:
     if training != encode_train_settings(allowed, decode_budget(genesis.training)):
         raise UsageError(
             "The plan changes the local optimizer or the privacy budget, or was edited; ask for a plan that flobc "
-            "reconfigure propose has written."
+            "ops reconfigure propose has written."
         )
 
 
@@ -192,7 +192,7 @@ def approve_validators(
     if len(own) < state.quorum:
         raise UsageError(
             f"Only {len(own)} of the chain's {len(present)} validators have their keys here, but {state.quorum} must "
-            "approve a change; propose it with flobc reconfigure, and approve it with the other validators' keys."
+            "approve a change; propose it with flobc ops reconfigure, and approve it with the other validators' keys."
         )
     plan = build_plan(state, Changes(wanted - present, present - wanted), state.params)
     send_approvals(log, state, plan, own)
@@ -250,8 +250,10 @@ def load_plan_file(path: Path) -> Plan:
     """Return the plan in a file. **Raises** DataError if the file is missing or invalid."""
     data = read_regular(path, MAX_RECORD_BYTES)
     if data is None:
-        raise DataError(f"There is no plan {path}; create one with: flobc reconfigure propose")
+        raise DataError(f"There is no plan {path}; create one with: flobc ops reconfigure propose")
     try:
         return decode(Plan, data)
     except RemoteProtocolError as error:
-        raise DataError(f"{path} is not a valid plan ({error}); create one with: flobc reconfigure propose") from error
+        raise DataError(
+            f"{path} is not a valid plan ({error}); create one with: flobc ops reconfigure propose"
+        ) from error

@@ -6,7 +6,7 @@ are read by the same code as in scenario files (:mod:`flobc.config.value_types`)
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
 from pkgutil import resolve_name
@@ -191,7 +191,7 @@ def _show_all(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
 
 
 def command(name: str | None = None, **settings: Any) -> Callable[[Function], Command]:
-    """Declare a top-level command. The first line of its docstring is its summary. See ``Command`` for ``settings``."""
+    """Declare a single command. The first line of its docstring is its summary. See ``Command`` for ``settings``."""
     return click.command(name, cls=Command, **settings)
 
 
@@ -254,18 +254,18 @@ class Group(click.Group):
 
 @dataclass(frozen=True)
 class LazyCommand:
-    """A top-level word of the program. ``target`` is its command or group, as ``module:name``."""
+    """A word of a ``LazyGroup``. ``target`` is its command or group, as ``module:name``."""
 
     name: str
     target: str
     summary: str
 
 
-class Program(Group):
-    """The top level. It imports only the command that is called, because the others may need a missing extra.
+class LazyGroup(Group):
+    """A group that imports only the command that is called, because the others may need a missing extra.
 
     Args:
-        sections: The top-level words by the heading under which the help lists them.
+        sections: The words by the heading under which the help lists them.
     """
 
     def __init__(self, *arguments: Any, sections: Mapping[str, Sequence[LazyCommand]], **settings: Any) -> None:
@@ -274,7 +274,7 @@ class Program(Group):
         self.words = {item.name: item for items in sections.values() for item in items}
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the top-level words."""
+        """Return the words."""
         return list(self.words)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -283,27 +283,33 @@ class Program(Group):
 
     def suggest(self, ctx: click.Context, name: str) -> str:
         """Suggest the commands of this name in the groups, such as ``chain blocks``, or else a similar word."""
-        similar = super().suggest(ctx, name)
-        inner = []
-        for word in self.words:
-            try:
-                group = self.get_command(ctx, word)
-            except ImportError:  # this command needs a missing extra
-                continue
-            if isinstance(group, Group) and name in group.commands:
-                inner.append(f"'{word} {name}'")
-        return f"; did you mean {' or '.join(inner)}?" if inner else similar
+        inner = [f"'{' '.join(words)}'" for words in _find_commands(self, ctx, name)]
+        return f"; did you mean {' or '.join(inner)}?" if inner else super().suggest(ctx, name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the top-level words under their headings."""
+        """Write the words under their headings."""
         width = max(map(len, self.words))
         for heading, items in self.sections.items():
             with formatter.section(heading):
                 formatter.write_dl([(item.name.ljust(width), item.summary) for item in items])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Complete a top-level word or option, without importing every command."""
+        """Complete a word or option, without importing every command."""
         words = [CompletionItem(name, help=item.summary) for name, item in self.words.items()]
         return [item for item in words if item.value.startswith(incomplete)] + click.Command.shell_complete(
             self, ctx, incomplete
         )
+
+
+def _find_commands(group: Group, ctx: click.Context, name: str) -> Iterator[tuple[str, ...]]:
+    """Yield the words that lead from ``group`` to each command or group called ``name``."""
+    for word in group.list_commands(ctx):
+        if word == name:
+            yield (word,)
+            continue
+        try:
+            inner = group.get_command(ctx, word)
+        except ImportError:  # this command needs a missing extra
+            continue
+        if isinstance(inner, Group):
+            yield from ((word, *words) for words in _find_commands(inner, ctx, name))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 from click.shell_completion import shell_complete
 
-from flobc.cli.click_extensions import LazyCommand, Program, option
+from flobc.cli.click_extensions import LazyCommand, LazyGroup, option
 from flobc.config.value_types import choice
 from flobc.version import __version__
 
@@ -43,20 +43,14 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "build-image | check-rule | search-attacks | scale | load-test | trace | backup | restore | rebuild-ledger",
+            "genesis | member | reconfigure | scale | build-image | check-rule | search-attacks | load-test | trace | "
+            "backup | restore | rebuild-ledger",
         ),
     ),
     "Learn with other organisations": (
         LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account"),
         LazyCommand("federation", "flobc.cli.commands.federation:federation", "new | show | change | approve"),
         LazyCommand("study", "flobc.cli.commands.study:study", "propose | show | approve | decline | cancel | export"),
-        LazyCommand("genesis", "flobc.cli.commands.genesis:genesis", "new"),
-        LazyCommand(
-            "member", "flobc.cli.commands.member:member", "keygen | public-key | invite | forget | grant-audit"
-        ),
-        LazyCommand(
-            "reconfigure", "flobc.cli.commands.reconfigure:reconfigure", "propose | approve | withdraw | status"
-        ),
     ),
 }
 
@@ -68,7 +62,7 @@ def print_completion(context: click.Context, _: click.Parameter, shell: str | No
 
 
 @click.group(
-    cls=Program,
+    cls=LazyGroup,
     sections=SECTIONS,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
     epilog="Start with: flobc run   More about a command: flobc COMMAND --help",

@@ -453,7 +453,7 @@ def check_plans(state: ChainState) -> Iterator[CheckResult]:
     """Yield what a change of the chain waits for, if validators have approved one."""
     scheduled = state.core.scheduled
     approving = sum(entry.plan is not None for entry in state.core.approvals.values())
-    fix = "flobc reconfigure status --help"
+    fix = "flobc ops reconfigure status --help"
     if scheduled is not None:
         level: Level = "warning" if list_unconfirmed(state) else "ok"
         yield CheckResult(level, "plan", f"a quorum approves a plan, and {describe_progress(state, scheduled.plan)}.")

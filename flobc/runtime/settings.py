@@ -81,7 +81,7 @@ class ServiceSettings(KafkaAccess, ProgramSettings):
 class LearnerSettings(ServiceSettings):
     """Settings of trainers and validators: their key and their private shard."""
 
-    key: Path = Field(description="file with this node's secret key (flobc member keygen)")
+    key: Path = Field(description="file with this node's secret key (flobc ops member keygen)")
     index: int = Field(description="number of this node's shard, from 0", ge=0)
     shards: int = Field(description="number of shards that the data is split into", ge=1)
     reuse_shards: bool = Field(default=False, description="reuse the first shards for nodes beyond the last shard")
@@ -110,7 +110,7 @@ class TrainerSettings(LearnerSettings):
 
     ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
     invitation: Path | None = Field(
-        default=None, description="file with the invitation to the chain (flobc member invite)"
+        default=None, description="file with the invitation to the chain (flobc ops member invite)"
     )
     trainers_per_process: int = Field(
         default=1, description="number N of trainers in this process; the first one uses shard INDEX*N", ge=1

@@ -1,8 +1,8 @@
 # The keys of the release flobc, copied by the External Secrets Operator from a store such as Vault.
 # charts/flobc/ci/provided-values.yaml names these Secrets. Put the keys into the store first:
 #
-#   flobc member keygen operator && flobc member keygen trainer-0
-#   for N in 0 1 2 3; do flobc member keygen validator-$N; done
+#   flobc ops member keygen operator && flobc ops member keygen trainer-0
+#   for N in 0 1 2 3; do flobc ops member keygen validator-$N; done
 #   vault kv put secret/flobc/ops operator=@operator
 #   vault kv put secret/flobc/trainers trainer-0=@trainer-0
 #   vault kv put secret/flobc/validators \

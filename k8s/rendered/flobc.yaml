@@ -1086,8 +1086,8 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     $2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index + PER_POD - 1))\nwhile\
     \ [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e \"$keys/$role-$index\" ]; then\n\
     \        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        rm -f \"$own.new\"\n       \
-    \ python -m flobc.cli.main member keygen --quiet \"$own.new\" >/dev/null\n        mv \"$own.new\" \"$own\"\n    fi\n \
-    \   index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\
+    \ python -m flobc.cli.main ops member keygen --quiet \"$own.new\" >/dev/null\n        mv \"$own.new\" \"$own\"\n    fi\n\
+    \    index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\
     \nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model\
     \ \"$chain/genesis\" \"$data/models\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---

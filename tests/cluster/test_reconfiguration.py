@@ -148,7 +148,7 @@ def test_an_upgrade_steers_the_training(learning: Release) -> None:
     pods = learning.list_ready("trainer")
     learning.set_values("chain.options={--round-timeout,300s,--learning-rate=0.03,--steps=5}")
     learning.wait_for_blocks()
-    training = run_flobc(learning, "reconfigure", "status", f"{learning.name}-ledger:7000")["training"]
+    training = run_flobc(learning, "ops", "reconfigure", "status", f"{learning.name}-ledger:7000")["training"]
     assert (training["learning_rate"], training["steps"]) == (0.03, 5)
     assert pods.items() <= learning.list_ready("trainer").items()
 
@@ -197,7 +197,7 @@ def test_validators_that_never_start_do_not_stop_the_chain(small: Release) -> No
     small.kubectl("delete", "quota", "volumes")
     small.wait_for_blocks()
     assert read_head(small).configured_at == configured_at
-    status = run_flobc(small, "reconfigure", "status", f"{small.name}-ledger:7000")
+    status = run_flobc(small, "ops", "reconfigure", "status", f"{small.name}-ledger:7000")
     assert (status["scheduled_plan"], any(status["approvals"].values())) == (None, False)
 
 

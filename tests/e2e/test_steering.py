@@ -91,7 +91,7 @@ def test_a_run_that_diverged_continues_with_a_lower_rate(tmp_path):
 
 def test_a_plan_holds_only_settings_that_have_an_effect(tmp_path, capsys):
     run(task="synthetic", directory=tmp_path / "run", rounds=2, schedule="cosine", **SMALL)
-    propose = ["reconfigure", "propose", str(tmp_path / "run"), "--out", str(tmp_path / "plan")]
+    propose = ["ops", "reconfigure", "propose", str(tmp_path / "run"), "--out", str(tmp_path / "plan")]
     for options, words in (("--learning-rate 1", "would have ended"), ("--epochs 2 --steps 2", "contradicts")):
         assert main([*propose, *options.split()]) == 2
         assert words in capsys.readouterr().err

@@ -29,7 +29,17 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
     with whole_system(tmp_path / "chain") as system:
         place = str(system.root)
         system.wait_for_blocks(4)
-        grant = ["member", "grant-audit", "--dir", place, "--auditor", auditor.public_key.hex(), "--blocks", "1-2"]
+        grant = [
+            "ops",
+            "member",
+            "grant-audit",
+            "--dir",
+            place,
+            "--auditor",
+            auditor.public_key.hex(),
+            "--blocks",
+            "1-2",
+        ]
         assert main([*grant, "--out", str(secrets)]) == 0
         assert main(["chain", "export", place, "--out", export, "--quiet"]) == 0
         code, actual = verify_full(export)
@@ -40,7 +50,7 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
         assert "from 3 to" in str(actual["message"]), "the auditor reads these blocks, and no others"
 
         trainer = load_key_file(system.root / "nodes" / "trainer-0" / "key").public_key.hex()
-        assert main(["member", "forget", "--dir", place, "--trainer", trainer]) == 0
+        assert main(["ops", "member", "forget", "--dir", place, "--trainer", trainer]) == 0
 
         def count_forgotten() -> int:
             capsys.readouterr()

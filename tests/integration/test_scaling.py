@@ -61,10 +61,10 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
     """
     root = tmp_path / "chain"
     operator = tmp_path / "operator"
-    assert main(["member", "keygen", str(operator), "--quiet"]) == 0
+    assert main(["ops", "member", "keygen", str(operator), "--quiet"]) == 0
     admission = ["--admission", "invite", "--operator", load_key_file(operator).public_key.hex()]
     assert (
-        main(["genesis", "new", "--dir", str(root), *OPTIONS, "--round-timeout", "3600s", *admission, "--quiet"]) == 0
+        main(["ops", "genesis", "--dir", str(root), *OPTIONS, "--round-timeout", "3600s", *admission, "--quiet"]) == 0
     )
     system = WholeSystem(root, options=(), ledgers=1)
     with running(system, system.up):
@@ -76,9 +76,9 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
         notices = json.loads(capsys.readouterr().out)["notices"]
         assert [row["cause"] for row in notices if row["kind"] == "absent"] == ["stopped"]
         assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 2
-        assert "flobc member invite" in capsys.readouterr().err
+        assert "flobc ops member invite" in capsys.readouterr().err
         invitation = ["--genesis", str(root), "--key", str(operator), "--until-height", "9999"]
-        assert main(["member", "invite", *invitation, "--out", str(root / INVITATION), "--quiet"]) == 0
+        assert main(["ops", "member", "invite", *invitation, "--out", str(root / INVITATION), "--quiet"]) == 0
         assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 0
         assert list_running(system) == ["trainer-0", "trainer-1", "trainer-2"]
         wait_for_trainers(system, 3, capsys)

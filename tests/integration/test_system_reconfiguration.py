@@ -74,24 +74,24 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     trainer = read_key(system, "trainer-1").hex()
     changes = ["--remove-trainer", trainer, "--aggregator", "median", "--server-optimizer", "adam"]
     changes += ["--learning-rate", "0.03"]
-    ask(capsys, "reconfigure", "propose", ledger, *changes, "--out", tmp_path / "plan")
+    ask(capsys, "ops", "reconfigure", "propose", ledger, *changes, "--out", tmp_path / "plan")
 
     def approve(index: int, *more: str) -> list[str]:
         key = root / "nodes" / f"validator-{index}" / "key"
-        return list(map(str, ["reconfigure", "approve", tmp_path / "plan", "--key", key, *chain, *more]))
+        return list(map(str, ["ops", "reconfigure", "approve", tmp_path / "plan", "--key", key, *chain, *more]))
 
     assert main(approve(0)) == 2
     assert "Nothing is approved yet" in capsys.readouterr().err
     for index in range(2):
         ask(capsys, *approve(index, "--yes"))
     system.wait_for_blocks(2)
-    waiting = ask(capsys, "reconfigure", "status", ledger)
+    waiting = ask(capsys, "ops", "reconfigure", "status", ledger)
     assert (sum(map(bool, waiting["approvals"].values())), waiting["scheduled_plan"]) == (2, None)
     height = ask(capsys, *approve(2, "--yes", "--wait"))["in_force_after_block"]
     system.wait_for_height(height + 2)
     assert main(["up", "--dir", str(root), "--aggregator", "weighted_mean"]) == 2
     ask(capsys, "up", "--dir", root, "--aggregator", "median", "--learning-rate", "0.03")
-    assert ask(capsys, "reconfigure", "status", ledger)["training"]["learning_rate"] == 0.03
+    assert ask(capsys, "ops", "reconfigure", "status", ledger)["training"]["learning_rate"] == 0.03
     best = ask(capsys, "model", "export", ledger, "--height", "best", "--out", tmp_path / "best.safetensors")
     with closing(open_chain(root)) as reader:
         assert reader.read_kept_best().height >= best["height"] > 0
@@ -102,8 +102,8 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     assert len(after[-1].header.optimizer.moments) in (0, 2)
     system.wait_until("the trainer's report", lambda: bool(read_health_issues(root / "nodes" / "trainer-1")))
     back = ["--add-trainer", trainer, "--aggregator", "weighted_mean", "--server-optimizer", "momentum"]
-    ask(capsys, "reconfigure", "propose", root, *back, "--out", tmp_path / "back")
-    ask(capsys, "reconfigure", "approve", tmp_path / "back", "--dir", root, "--yes", "--wait")
+    ask(capsys, "ops", "reconfigure", "propose", root, *back, "--out", tmp_path / "back")
+    ask(capsys, "ops", "reconfigure", "approve", tmp_path / "back", "--dir", root, "--yes", "--wait")
     system.wait_until("the trainer's return", lambda: not read_health_issues(root / "nodes" / "trainer-1"))
     system.check()
 

@@ -19,11 +19,11 @@ _HOST = "127.0.0.1"
 
 
 class ExternalSystem(WholeSystem):
-    """A new chain with one ledger. ``options`` are those of ``flobc genesis new``. No service runs yet."""
+    """A new chain with one ledger. ``options`` are those of ``flobc ops genesis``. No service runs yet."""
 
     def __init__(self, root: Path, options: Sequence[str], kafka: str, redis: str) -> None:
         super().__init__(root, options, ledgers=1)
-        assert main(["genesis", "new", "--dir", str(root), *options, "--quiet"]) == 0
+        assert main(["ops", "genesis", "--dir", str(root), *options, "--quiet"]) == 0
         self._settings = load_settings(root, load_genesis(root).params)
         ledger, *validators = (f"{_HOST}:{find_free_port(_HOST)}" for _ in range(1 + self._settings.validators))
         save_plan(root, SystemPlan(kafka, redis, (ledger,), tuple(validators), self._settings.trainers))

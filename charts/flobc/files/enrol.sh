@@ -28,7 +28,7 @@ while [ "$index" -le "$last" ]; do
         place "$keys/$role-$index" "$own"
     elif [ ! -e "$own" ]; then
         rm -f "$own.new"
-        python -m flobc.cli.main member keygen --quiet "$own.new" >/dev/null
+        python -m flobc.cli.main ops member keygen --quiet "$own.new" >/dev/null
         mv "$own.new" "$own"
     fi
     index=$((index + 1))

@@ -39,7 +39,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* `flobc genesis new` checks the values of its options, but takes the last one of an option that is repeated. */}}
+{{/* `flobc ops genesis` checks the values of its options, but takes the last one of an option that is repeated. */}}
 {{- define "flobc.checkOptions" -}}
 {{- $flags := list -}}
 {{- range .Values.chain.options -}}
@@ -48,7 +48,7 @@
 {{- fail (printf "chain.options contains %s twice; omit one of them." $flag) -}}
 {{- end -}}
 {{- if and $flag (not $.Values.genesis.create) (ne $flag "--round-timeout") -}}
-{{- fail (printf "In chain.options, %s has no effect, because genesis.create is false; give it to flobc genesis new, and omit it here." $flag) -}}
+{{- fail (printf "In chain.options, %s has no effect, because genesis.create is false; give it to flobc ops genesis, and omit it here." $flag) -}}
 {{- end -}}
 {{- $flags = append $flags $flag -}}
 {{- end -}}

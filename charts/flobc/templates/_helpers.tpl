@@ -188,7 +188,7 @@ replicas: {{ $live.spec.replicas }}
 {{- .Values.genesis.invitation.existingSecret | default (printf "%s-invitation" (include "flobc.name" .)) -}}
 {{- end -}}
 
-{{/* The options of `flobc genesis new`, as a list. */}}
+{{/* The options of `flobc ops genesis`, as a list. */}}
 {{- define "flobc.genesisOptions" -}}
 {{- $options := list "--task" .Values.chain.task "--seed" (.Values.chain.seed | int64 | toString) -}}
 {{- $options = concat $options (list "--trainers" (.Values.genesis.founders | toString)) -}}

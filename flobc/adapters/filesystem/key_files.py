@@ -66,7 +66,7 @@ def load_key_file(path: Path) -> Identity:
         with path.open("rb") as file:
             content = file.read(_LENGTH + 3)
     except FileNotFoundError as error:
-        raise DataError(f"There is no key file {path}; make one with: flobc member keygen {path}") from error
+        raise DataError(f"There is no key file {path}; make one with: flobc ops member keygen {path}") from error
     except OSError as error:
         raise DataError(f"Cannot read the key file {path}: {error.strerror}; check its permissions.") from error
     line = content.decode("ascii", errors="replace").strip()

@@ -235,7 +235,7 @@ class HelmRelease:
         if not self._read_values()["genesis"]["create"]:
             raise UsageError(
                 f"Release {self.release} takes part in a chain of several parties, who must approve other validators; "
-                "use flobc reconfigure."
+                "use flobc ops reconfigure."
             )
 
     def set_counts(self, trainers: int, validators: int) -> None:

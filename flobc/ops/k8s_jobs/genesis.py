@@ -39,7 +39,7 @@ _CHANGEABLE = re.compile(r"--validators \d+ (--admission \S+).*")
 
 
 def publish_genesis(options: Sequence[str]) -> None:
-    """Create and store the chain unless it exists. ``options`` are passed to ``flobc genesis new``.
+    """Create and store the chain unless it exists. ``options`` are passed to ``flobc ops genesis``.
 
     **Raises** FlobcError.
     """
@@ -120,8 +120,8 @@ def build_first_model(arguments: Sequence[str]) -> None:
 
 
 def create_chain(root: Path, options: Sequence[str]) -> None:
-    """Run ``flobc genesis new`` as a process; it parses the options and reports errors itself."""
-    command = [sys.executable, "-m", "flobc.cli.main", "genesis", "new", "--quiet", "--dir", str(root), *options]
+    """Run ``flobc ops genesis`` as a process; it parses the options and reports errors itself."""
+    command = [sys.executable, "-m", "flobc.cli.main", "ops", "genesis", "--quiet", "--dir", str(root), *options]
     done = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
     if done.returncode:
         raise SystemExit(done.returncode)
@@ -138,7 +138,7 @@ def require_same_chain(chain: str, before: str | None, options: Sequence[str]) -
 
 
 def _lay_out_keys(client: NamespaceClient, root: Path, role: str, options: Sequence[str]) -> bool:
-    """Write a role's stored keys into the folders in which ``flobc genesis new`` expects them.
+    """Write a role's stored keys into the folders in which ``flobc ops genesis`` expects them.
 
     Return whether there is a Secret with keys. **Raises** UsageError when the Secret lacks a key.
     """
@@ -162,7 +162,7 @@ def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) ->
     missing = [node for node in nodes if node not in present]
     if missing:
         raise UsageError(
-            f"The Secret {secret} lacks {', '.join(missing)}; create the keys with `flobc member keygen` and add them."
+            f"The Secret {secret} lacks {', '.join(missing)}; create them with `flobc ops member keygen` and add them."
         )
 
 

@@ -2,7 +2,7 @@
 
 ``approve_values`` runs before Helm changes any pod, and ``await_values`` afterwards. Annotations of the chain's
 ConfigMap say which options are in force and which change is under way. If the options are the same, neither Job needs a
-server, so an upgrade can repair a release that is down. Changes made with ``flobc reconfigure`` then stay too.
+server, so an upgrade can repair a release that is down. Changes made with ``flobc ops reconfigure`` then stay too.
 
 A tool that ignores hooks starts all Jobs at once, together with its changes of pods. An admission policy then refuses
 fewer validators, and ``approve_values`` scales their StatefulSets down instead (SCALE_DOWN: replicas by name, as JSON).
@@ -52,7 +52,7 @@ _SIZES = re.compile(r"--sizes[ =](\S+)")
 
 
 def approve_values(options: Sequence[str]) -> None:
-    """Let the release's validators approve what ``options`` change. These are the options of ``flobc genesis new``.
+    """Let the release's validators approve what ``options`` change. These are the options of ``flobc ops genesis``.
 
     If validators leave, return only when they have left, because their pods are deleted next. **Raises** UsageError if
     the change is not possible; then the chain is as before. **Raises** TransientError.
@@ -78,7 +78,7 @@ def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
     if any(_SIZES.findall(text) != _SIZES.findall(" ".join(options)) for text in earlier):
         raise UsageError(
             "chain.options change --sizes, which apply only to a new chain; restore them, and agree on other sizes "
-            "with flobc reconfigure propose --sizes."
+            "with flobc ops reconfigure propose --sizes."
         )
     require_same_chain(os.environ["CHAIN"], chain.annotations.get(OPTIONS), options)
     genesis = decode(Genesis, chain.entries["genesis"])
@@ -258,7 +258,7 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, ask
     if len(present) < state.quorum:
         raise UsageError(
             f"This release has the keys of {len(present)} of the chain's {len(state.validators)} validators, but "
-            f"{state.quorum} must approve a change; make it with flobc reconfigure first."
+            f"{state.quorum} must approve a change; make it with flobc ops reconfigure first."
         )
     return build_plan(state, Changes(wanted - present, present - wanted, training=training), asked.params)
 

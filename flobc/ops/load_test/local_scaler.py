@@ -108,13 +108,13 @@ class LocalScaler:
         if admission.max_trainers < replicas:
             raise UsageError(
                 f"The chain in {self._root} admits at most {show_count(admission.max_trainers, 'trainer')}, not "
-                f"{replicas}; raise --max-trainers with flobc reconfigure."
+                f"{replicas}; raise --max-trainers with flobc ops reconfigure."
             )
         invitation = self._root / INVITATION
         if admission.mode == "invite" and not invitation.is_file():
             raise UsageError(
                 f"The chain in {self._root} has {show_count(members, 'trainer')} in its genesis, and more need an "
-                f"invitation; create it with: flobc member invite --genesis {self._root} --key OPERATOR --max-uses "
+                f"invitation; create it with: flobc ops member invite --genesis {self._root} --key OPERATOR --max-uses "
                 f"{replicas - members} --until-height H --out {invitation}"
             )
 

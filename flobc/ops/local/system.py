@@ -74,7 +74,7 @@ LEARNERS = ("trainer", "validator")
 START_S = 120.0
 STOP_S = 15.0
 INVITATION = "invitation"
-"""Name of the invitation in a system's directory (``flobc member invite``).
+"""Name of the invitation in a system's directory (``flobc ops member invite``).
 
 Trainers outside the genesis join with it.
 """
@@ -89,7 +89,7 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
     if admission.mode == "invite" and admission.operator is None:
         raise UsageError(
             "Admission by invitation requires an operator who signs invitations; create the chain with "
-            "flobc genesis new --operator KEY."
+            "flobc ops genesis --operator KEY."
         )
     validate_admission(settings.params, settings.trainers)
     attacks = build_attacks(settings)

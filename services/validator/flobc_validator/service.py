@@ -234,7 +234,7 @@ def build_membership_monitor(
     """Return the function for ``ValidatorService.on_membership``. It reports a validator that is not in force."""
     cause = (
         f"its key {key.hex()} is not one of the chain's validators, and no approved plan adds it; correct FLOBC_KEY, "
-        "add it with flobc reconfigure, or stop it."
+        "add it with flobc ops reconfigure, or stop it."
     )
     if chain.study is not None:  # its key is in the genesis
         cause = "the validators have removed it from the study's chain; stop it."

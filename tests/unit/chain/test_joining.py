@@ -130,15 +130,15 @@ def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest
     genesis = replace(INVITE, params=replace(params, admission=replace(params.admission, operator=public)))
     (tmp_path / "genesis").write_bytes(encode(genesis))
     common = ["--genesis", str(tmp_path), "--key", str(operator), "--out", str(tmp_path / "out")]
-    assert main(["member", "invite", *common, "--until-height", "9", "--max-uses", "3", "--json"]) == 0
+    assert main(["ops", "member", "invite", *common, "--until-height", "9", "--max-uses", "3", "--json"]) == 0
     made = json.loads(capsys.readouterr().out)
     invitation = load_invitation(tmp_path / "out", genesis).invitation
     assert (invitation.max_joins, invitation.expires_height) == (3, 9) == (made["max_joins"], made["until_height"])
     assert made["invite_key"] == invitation.invite_key.hex()
     for arguments, sentence in (
-        (["member", "invite", *common, "--until-height", "9"], "never overwritten"),
-        (["member", "invite", *common, "--until-height", "soon"], "--until-height must be a whole number"),
-        (["member", "invite", *common], "needs --until-height"),
+        (["ops", "member", "invite", *common, "--until-height", "9"], "never overwritten"),
+        (["ops", "member", "invite", *common, "--until-height", "soon"], "--until-height must be a whole number"),
+        (["ops", "member", "invite", *common], "needs --until-height"),
     ):
         assert main(arguments) == 2
         assert sentence in capsys.readouterr().err

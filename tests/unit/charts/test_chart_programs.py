@@ -31,7 +31,7 @@ def test_every_argument_of_a_rule_may_be_given_with_its_default(name: str) -> No
     rule = item.declared.read_if[0].values[0]
     options = [PARAMETERS[item.owner].flag, f"{rule}:{name.partition('.')[2]}={item.kind.show(item.default)}"]
     arguments = get_pod(render({"chain": {"options": options}}), "r1-flobc-genesis")["containers"][0]["args"]
-    assert expand_arguments(parse_parameters(["genesis", "new", *arguments]))[name] == item.default
+    assert expand_arguments(parse_parameters(["ops", "genesis", *arguments]))[name] == item.default
 
 
 @pytest.mark.parametrize("rounds", [10, 30])
@@ -69,7 +69,7 @@ def test_invalid_values_of_options_are_refused_by_the_genesis_job_s_command(
     """The schema knows only the options' names. The Job is a hook, so it fails before Helm creates a service."""
     items = render({"chain": {"task": "synthetic", "options": options}})
     arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
-    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), *arguments]) == 2
+    assert main(["ops", "genesis", "--dir", str(tmp_path / "chain"), *arguments]) == 2
     (sentence,) = capsys.readouterr().err.splitlines()
     assert named in sentence
 

@@ -177,7 +177,7 @@ def test_the_genesis_job_s_options_are_those_of_the_command() -> None:
 
     items = render({"chain": {"options": ["--sync", "ssp"]}})
     arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
-    given = parse_parameters(["genesis", "new", "--dir", "chain", *arguments])
+    given = parse_parameters(["ops", "genesis", "--dir", "chain", *arguments])
     assert set(given) == {"task", "seed", "trainers", "validators", "sync", "admission"}
 
 

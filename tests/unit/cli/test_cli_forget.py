@@ -1,4 +1,4 @@
-"""``flobc member forget``: who can be asked to forget what, and what ``flobc status`` shows of it."""
+"""``flobc ops member forget``: who can be asked to forget what, and what ``flobc status`` shows of it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PLACES = ["--genesis", "genesis", "--kafka", "kafka:1", "--ledger", "ledger:1"]
     "places", [[], ["--dir", "d", "--kafka", "kafka:1"], ["--dir", "d", *PLACES], PLACES[:4], PLACES[2:]]
 )
 def test_invalid_places(places: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["member", "forget", *places, "--before", "3"]) == 2
+    assert main(["ops", "member", "forget", *places, "--before", "3"]) == 2
     assert "Give either --dir, or all of --genesis, --kafka and --ledger" in capsys.readouterr().err
 
 
@@ -44,7 +44,7 @@ def test_invalid_requests_that_no_validator_could_fulfil(
     (tmp_path / "genesis").write_bytes(encode(genesis))
     places = ["--genesis", str(tmp_path / "genesis"), *PLACES[2:]]
     monkeypatch.setattr(RunningChain, "read_state", lambda _: build_initial_state(genesis))
-    assert main(["member", "forget", *places, "--before", "3"]) == 2
+    assert main(["ops", "member", "forget", *places, "--before", "3"]) == 2
     assert why in capsys.readouterr().err
 
 

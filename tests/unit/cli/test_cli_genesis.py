@@ -19,7 +19,7 @@ SMALL = ["--task", "synthetic", "--trainers", "3", "--validators", "4", "--seed"
 
 def test_genesis_keys_and_first_model_belong_together(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     root = tmp_path / "chain"
-    assert main(["genesis", "new", "--dir", str(root), *SMALL, "--json"]) == 0
+    assert main(["ops", "genesis", "--dir", str(root), *SMALL, "--json"]) == 0
     made = json.loads(capsys.readouterr().out)
     genesis = load_genesis(root)
     assert made["chain"] == get_chain_id(genesis).hex()
@@ -48,7 +48,7 @@ def test_keys_that_are_there_are_enrolled_and_give_the_same_chain(
                     keys[role, index] = path.read_bytes()
                 else:
                     path.write_bytes(keys[role, index])
-        assert main(["genesis", "new", "--dir", str(tmp_path / name), *SMALL]) == 0
+        assert main(["ops", "genesis", "--dir", str(tmp_path / name), *SMALL]) == 0
         chains.append(capsys.readouterr().out)
     assert chains[0] == chains[1]
     assert (tmp_path / "again" / "nodes" / "trainer-2" / "key").read_bytes() == keys["trainer", 2]
@@ -56,9 +56,9 @@ def test_keys_that_are_there_are_enrolled_and_give_the_same_chain(
 
 def test_invalid_a_chain_is_never_overwritten(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     root = tmp_path / "chain"
-    assert main(["genesis", "new", "--dir", str(root), *SMALL]) == 0
+    assert main(["ops", "genesis", "--dir", str(root), *SMALL]) == 0
     before = (root / "genesis").read_bytes()
-    assert main(["genesis", "new", "--dir", str(root), *SMALL]) == 2
+    assert main(["ops", "genesis", "--dir", str(root), *SMALL]) == 2
     assert "already holds a chain" in capsys.readouterr().err
     assert (root / "genesis").read_bytes() == before
 
@@ -67,7 +67,7 @@ def test_invalid_a_directory_with_other_things_is_left_alone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "letter.txt").write_text("mine")
-    assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL]) == 2
+    assert main(["ops", "genesis", "--dir", str(tmp_path), *SMALL]) == 2
     assert "is not empty" in capsys.readouterr().err
     assert [path.name for path in tmp_path.iterdir()] == ["letter.txt"]
 
@@ -95,7 +95,7 @@ def test_invalid_option_that_only_the_first_start_of_a_system_applies(
     option: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(up_down, "start_system", lambda *_, **__: pytest.fail("the option was ignored"))
-    assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL]) == 0
+    assert main(["ops", "genesis", "--dir", str(tmp_path), *SMALL]) == 0
     save_plan(tmp_path, SystemPlan("kafka:1", "redis:1", ("a:1", "b:1"), ("c:1",), 3, trainers_per_process=2))
     assert main(["up", "--dir", str(tmp_path), *option.split()]) == 2
     assert f"leave {option.split(maxsplit=1)[0]} out" in capsys.readouterr().err
@@ -113,14 +113,14 @@ def test_invalid_option_that_only_the_first_start_of_a_system_applies(
 def test_a_genesis_takes_rounds_only_if_something_follows_from_them(
     options: str, code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL, "--rounds", "5", *options.split()]) == code
+    assert main(["ops", "genesis", "--dir", str(tmp_path), *SMALL, "--rounds", "5", *options.split()]) == code
     assert ("takes --rounds only" in capsys.readouterr().err) == bool(code)
 
 
 def test_all_trainers_learn_the_privacy_budget(tmp_path: Path) -> None:
     """PRIV-17: the genesis states it, because otherwise every operator would have to set it."""
     options = ("--task", "digits:softmax", "--dp-epsilon", "8", "--rounds", "30", "--quiet")
-    assert main(["genesis", "new", "--dir", str(tmp_path), *options]) == 0
+    assert main(["ops", "genesis", "--dir", str(tmp_path), *options]) == 0
     assert decode_budget(load_genesis(tmp_path).training) == 8
 
 
@@ -128,7 +128,7 @@ def test_the_key_of_the_operator_may_be_a_file(tmp_path: Path) -> None:
     key = create_key_file(tmp_path / "key").public_key
     (tmp_path / "key.pub").write_text(key.hex() + "\n")
     options = ("--admission", "invite", "--operator", str(tmp_path / "key.pub"))
-    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), *SMALL, *options]) == 0
+    assert main(["ops", "genesis", "--dir", str(tmp_path / "chain"), *SMALL, *options]) == 0
     assert load_genesis(tmp_path / "chain").params.admission.operator == key
 
 
@@ -149,6 +149,6 @@ def test_invalid_options_write_nothing(
     monkeypatch.chdir(tmp_path)
     create_key_file(Path("key"))
     Path("letter").write_text("dear sir")
-    assert main(["genesis", "new", *SMALL, *options.split()]) == 2
+    assert main(["ops", "genesis", *SMALL, *options.split()]) == 2
     assert sentence in capsys.readouterr().err
     assert not Path("chain").exists()

@@ -16,7 +16,7 @@ def test_a_new_key_is_private_and_its_public_half_is_printed(
     path = tmp_path / "trainer.key"
     before = os.umask(0o777)
     try:
-        assert main(["member", "keygen", str(path)]) == 0
+        assert main(["ops", "member", "keygen", str(path)]) == 0
     finally:
         os.umask(before)
     assert path.stat().st_mode & 0o777 == 0o600
@@ -28,10 +28,10 @@ def test_a_new_key_is_private_and_its_public_half_is_printed(
 
 def test_show_prints_the_same_key_and_warns_of_readers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "trainer.key"
-    assert main(["member", "keygen", str(path), "--json", "--quiet"]) == 0
+    assert main(["ops", "member", "keygen", str(path), "--json", "--quiet"]) == 0
     made = json.loads(capsys.readouterr().out)
     path.chmod(0o644)
-    assert main(["member", "public-key", str(path), "--json"]) == 0
+    assert main(["ops", "member", "public-key", str(path), "--json"]) == 0
     out, err = capsys.readouterr()
     assert json.loads(out) == made
     assert f"chmod 600 {path}" in err
@@ -40,5 +40,5 @@ def test_show_prints_the_same_key_and_warns_of_readers(tmp_path: Path, capsys: p
 
 def test_two_keys_differ(tmp_path: Path) -> None:
     for name in ("a", "b"):
-        assert main(["member", "keygen", str(tmp_path / name), "--quiet"]) == 0
+        assert main(["ops", "member", "keygen", str(tmp_path / name), "--quiet"]) == 0
     assert load_key_file(tmp_path / "a").public_key != load_key_file(tmp_path / "b").public_key

@@ -53,7 +53,7 @@ def test_a_redis_that_is_away_is_no_fault_of_the_person(place: Path, capsys: pyt
     assert f"Redis at {address} cannot be used now" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("command", ["genesis new", "member invite", "doctor"])
+@pytest.mark.parametrize("command", ["ops genesis", "ops member invite", "doctor"])
 def test_help_has_an_example(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*command.split(), "--help"]) == 0
     assert f"Example: flobc {command} " in " ".join(capsys.readouterr().out.split())

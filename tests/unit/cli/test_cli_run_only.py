@@ -8,7 +8,7 @@ import pytest
 
 from flobc.cli.main import main
 
-COMMANDS = (("up",), ("genesis", "new"))
+COMMANDS = (("up",), ("ops", "genesis"))
 
 
 @pytest.mark.parametrize("command", COMMANDS)
@@ -32,12 +32,12 @@ def test_invalid_option_for_services(
 
 def test_invalid_attack_in_a_genesis(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Only flobc up starts attackers, so other services would ignore it."""
-    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), "--attack", "nan@0.5"]) == 2
+    assert main(["ops", "genesis", "--dir", str(tmp_path / "chain"), "--attack", "nan@0.5"]) == 2
     assert "takes no --attack, because services contain no attacks" in capsys.readouterr().err
     assert not (tmp_path / "chain").exists()
 
 
 def test_invalid_end_of_the_training_in_a_genesis(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """It is no rule of the chain; services that have another plan would heed theirs."""
-    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), "--rounds", "3"]) == 2
+    assert main(["ops", "genesis", "--dir", str(tmp_path / "chain"), "--rounds", "3"]) == 2
     assert "because flobc up sets when" in capsys.readouterr().err

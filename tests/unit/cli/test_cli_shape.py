@@ -12,6 +12,7 @@ import click
 import pytest
 
 from flobc.cli.click_extensions import Command
+from flobc.cli.commands.ops import ops
 from flobc.cli.main import main
 from flobc.cli.program import program
 from flobc.cli.run_options import RUN_PARAMETERS
@@ -34,9 +35,10 @@ def test_the_top_level_fits_one_screen_and_names_every_command(capsys: pytest.Ca
     assert len(program.words) <= 18
     assert len(text.splitlines()) <= 40
     assert all(f"\n{heading}:\n" in text for heading in program.sections)
-    for word, item in program.words.items():
-        inner = [name.split()[1] for name in COMMANDS if name.startswith(f"{word} ")]
-        assert not inner or item.summary == " | ".join(inner)
+    words = program.words | {f"ops {word}": item for word, item in ops.words.items()}
+    for word, item in words.items():
+        inner = [name.removeprefix(word).split()[0] for name in COMMANDS if name.startswith(f"{word} ")]
+        assert not inner or item.summary == " | ".join(dict.fromkeys(inner))
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -102,7 +104,8 @@ def test_every_documented_command_and_option_exists() -> None:
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("flobc re", ["reconfigure"]),
+        ("flobc fe", ["federation"]),
+        ("flobc ops rec", ["reconfigure"]),
         ("flobc chain e", ["export"]),
         ("flobc run --aggr", ["--aggregator"]),
         ("flobc run --trainers many --aggregator me", ["median"]),

@@ -125,7 +125,7 @@ class WaysIn:
         chain = {"task": SMALL["task"], "seed": SMALL["seed"], "options": write_options(placed | ends)}
         values = {"chain": chain, "genesis": {"founders": 3, "admission": "allowlist"}, "ratio": "3:4"}
         arguments = get_pod(render(values | ends), "r1-flobc-genesis")["containers"][0]["args"]
-        self.call("genesis", "new", "--dir", root, *arguments[arguments.index("--task") :])
+        self.call("ops", "genesis", "--dir", root, *arguments[arguments.index("--task") :])
 
 
 WAYS = [name for name in vars(WaysIn) if not name.startswith("_") and name != "call"]
@@ -235,7 +235,7 @@ def test_invalid_value_that_nothing_reads(line: str) -> None:
 def test_privacy_cannot_be_asked_of_a_chain_that_began_without(ways: WaysIn, tmp_path: Path, request_: Request) -> None:
     (flag,) = [PARAMETERS[name].flag for name in request_]
     flobc.run(directory=tmp_path / "run", rounds=1, encryption=False, **SMALL)
-    ways.call("genesis", "new", "--dir", tmp_path / "system", "--no-encryption", *write_options(SMALL))
+    ways.call("ops", "genesis", "--dir", tmp_path / "system", "--no-encryption", *write_options(SMALL))
     before = {path: path.read_bytes() for path in tmp_path.glob("*/settings.json")}
     with pytest.raises(UsageError, match=flag):
         flobc.run(directory=tmp_path / "run", rounds=2, **request_)

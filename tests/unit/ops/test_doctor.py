@@ -152,7 +152,7 @@ def test_kafka_that_is_away_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_the_command_tells_by_its_exit_code(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     root = tmp_path / "chain"
     small = ["--task", "synthetic:examples=50", "--trainers", "1", "--validators", "1", "--quiet"]
-    assert main(["genesis", "new", "--dir", str(root), *small]) == 0
+    assert main(["ops", "genesis", "--dir", str(root), *small]) == 0
     capsys.readouterr()
     assert main(["doctor", "--dir", str(root)]) == 0
     lines = capsys.readouterr().out.splitlines()

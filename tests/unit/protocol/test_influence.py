@@ -194,7 +194,7 @@ def test_a_run_agrees_on_the_sizes_of_its_shards_and_resumes(tmp_path: Path, cap
 
 def test_a_genesis_gives_each_size_to_its_trainer(tmp_path: Path, capsys: pytest.CaptureFixture[str]):
     made = call(
-        capsys, "genesis", "new", "--dir", tmp_path / "a", "--task", TASK, "--trainers", 3, "--sizes", "900,0,50"
+        capsys, "ops", "genesis", "--dir", tmp_path / "a", "--task", TASK, "--trainers", 3, "--sizes", "900,0,50"
     )
     keys = [load_key_file(tmp_path / "a" / "nodes" / f"trainer-{at}" / "key").public_key for at in range(3)]
     genesis = load_genesis(tmp_path / "a")
@@ -209,7 +209,7 @@ def test_a_genesis_gives_each_size_to_its_trainer(tmp_path: Path, capsys: pytest
         ("run --dir chain --trainers 3 --sizes 1,2", "--sizes has 2 numbers, but --trainers is 3"),
         ("run --dir chain --sizes 1,-2", "a whole number for each trainer"),
         ("run --dir chain --sizes shards --weight-by equal", "--sizes has no effect"),
-        ("genesis new --dir chain --sizes shards", "a number for each trainer"),
+        ("ops genesis --dir chain --sizes shards", "a number for each trainer"),
     ],
 )
 def test_invalid_request_for_sizes(line, words, tmp_path, capsys, monkeypatch):
@@ -225,5 +225,5 @@ def test_invalid_upgrade_of_a_release_that_changes_sizes(monkeypatch: pytest.Mon
     monkeypatch.setattr(reconfiguration, "NamespaceClient", lambda: SimpleNamespace(get=lambda *_: chain))
     monkeypatch.setenv("CHAIN", "chain")
     monkeypatch.setenv("AUTO_APPROVE", "true")
-    with pytest.raises(UsageError, match="flobc reconfigure propose --sizes"):
+    with pytest.raises(UsageError, match="flobc ops reconfigure propose --sizes"):
         reconfiguration.approve_values(["--validators", "4", "--sizes=2,1"])

@@ -31,7 +31,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("task")
     shutil.copy(ROOT / "examples" / "numpy_task.py", folder / "task.py")
     for line in (
-        "genesis new --task task.py --dir chain --trainers 1 --validators 1",
+        "ops genesis --task task.py --dir chain --trainers 1 --validators 1",
         "run task.py --dir run --rounds 2 --trainers 2",
     ):
         done = run(folder, "flobc.cli.main", *line.split())

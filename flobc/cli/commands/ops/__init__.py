@@ -2,18 +2,32 @@
 
 import click
 
-from flobc.cli.click_extensions import Group
-from flobc.cli.commands.ops.check_rule import check_rule
-from flobc.cli.commands.ops.image import build_image
-from flobc.cli.commands.ops.recovery import backup, rebuild_ledger, restore
-from flobc.cli.commands.ops.scaling import load_test, scale
-from flobc.cli.commands.ops.search_attacks import search_attacks
-from flobc.cli.commands.ops.trace import trace
+from flobc.cli.click_extensions import LazyCommand, LazyGroup
+
+SECTIONS = {
+    "Create and change a chain": (
+        LazyCommand("genesis", f"{__name__}.genesis:genesis", "Write a new chain's genesis, first model and keys"),
+        LazyCommand("member", f"{__name__}.member:member", "keygen | public-key | invite | forget | grant-audit"),
+        LazyCommand("reconfigure", f"{__name__}.reconfigure:reconfigure", "propose | approve | withdraw | status"),
+        LazyCommand("scale", f"{__name__}.scaling:scale", "Set how many trainers and validators run"),
+    ),
+    "Package, test and measure": (
+        LazyCommand("build-image", f"{__name__}.image:build_image", "Build an image with a task's code and packages"),
+        LazyCommand("check-rule", f"{__name__}.check_rule:check_rule", "Try whether validators would agree on a rule"),
+        LazyCommand(
+            "search-attacks", f"{__name__}.search_attacks:search_attacks", "Search for the most harmful attack"
+        ),
+        LazyCommand("load-test", f"{__name__}.scaling:load_test", "Measure the throughput with more or fewer nodes"),
+        LazyCommand("trace", f"{__name__}.trace:trace", "Show how long each service worked on an update"),
+    ),
+    "Save and repair": (
+        LazyCommand("backup", f"{__name__}.recovery:backup", "Save a stopped system in one file"),
+        LazyCommand("restore", f"{__name__}.recovery:restore", "Create a system again from its backup"),
+        LazyCommand("rebuild-ledger", f"{__name__}.recovery:rebuild_ledger", "Restore a ledger's store in Redis"),
+    ),
+}
 
 
-@click.group(
-    cls=Group,
-    commands=[build_image, check_rule, search_attacks, scale, load_test, trace, backup, restore, rebuild_ledger],
-)
+@click.group(cls=LazyGroup, sections=SECTIONS)
 def ops() -> None:
-    """Package, test, scale, measure, save and repair a system."""
+    """Create, change, package, test, measure, save and repair a system."""

@@ -131,7 +131,7 @@ def test_invalid_changes_of_validators(
         scaler.set_replicas("validator", 0)
     upgrade = install_helm(tmp_path, monkeypatch, {"ratio": "", "genesis": {"create": False}})
     helm = HelmRelease("charts/flobc", RELEASE, NAMESPACE, 60)
-    with pytest.raises(UsageError, match=r"several parties.*flobc reconfigure"):
+    with pytest.raises(UsageError, match=r"several parties.*flobc ops reconfigure"):
         KubernetesScaler(cluster, NAMESPACE, RELEASE, helm).set_replicas("validator", 3)
     assert not upgrade.exists()
 

@@ -69,7 +69,7 @@ def test_more_by_invitation_take_one(tmp_path: Path) -> None:
     scaler = make_system(root, AdmissionParams(mode="invite", operator=OPERATOR.public_key))
     scaler.validate_replicas("trainer", TRAINERS)
     with pytest.raises(
-        UsageError, match=rf"flobc member invite --genesis .* --max-uses 2 .* --out {root / INVITATION}"
+        UsageError, match=rf"flobc ops member invite --genesis .* --max-uses 2 .* --out {root / INVITATION}"
     ):
         scaler.validate_replicas("trainer", 5)
     (root / INVITATION).write_text("{}")

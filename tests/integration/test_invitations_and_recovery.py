@@ -44,7 +44,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
     root = tmp_path_factory.mktemp("invitations") / "chain"
     operator = create_key_file(root.parent / "operator").public_key.hex()
     options = ["--admission", "invite", "--operator", operator, "--quiet"]
-    assert main(["genesis", "new", "--dir", str(root), *OPTIONS, *options]) == 0
+    assert main(["ops", "genesis", "--dir", str(root), *OPTIONS, *options]) == 0
     with whole_system(root) as running:
         yield running
 
@@ -53,7 +53,10 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
 def invitation(system: WholeSystem) -> Path:
     path = system.root.parent / "invitation"
     common = ["--genesis", str(system.root), "--key", str(system.root.parent / "operator"), "--out", str(path)]
-    assert main(["member", "invite", *common, "--max-uses", str(MAX_JOINS), "--until-height", "100000", "--quiet"]) == 0
+    assert (
+        main(["ops", "member", "invite", *common, "--max-uses", str(MAX_JOINS), "--until-height", "100000", "--quiet"])
+        == 0
+    )
     return path
 
 

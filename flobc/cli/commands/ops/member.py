@@ -1,4 +1,4 @@
-"""``flobc member``: a member's key, invitations, and requests to forget updates or to grant an audit."""
+"""``flobc ops member``: a member's key, invitations, and requests to forget updates or to grant an audit."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def member() -> None:
     """Create a member's key, and send its requests to a running chain."""
 
 
-@member.command(example="member keygen trainer.key > trainer.pub")
+@member.command(example="ops member keygen trainer.key > trainer.pub")
 @argument("file", FILE)
 def keygen(file: Path, console: Console) -> None:
     """Write a new secret key to FILE, and print its public key."""
@@ -66,7 +66,7 @@ def _print_key(identity: Identity, file: Path, console: Console, hint: str) -> N
     console.answer({"public_key": key, "file": str(file)}, key, hint=hint)
 
 
-@member.command(example="member invite --genesis chain --key operator --until-height 500 --out for-clinic.json")
+@member.command(example="ops member invite --genesis chain --key operator --until-height 500 --out for-clinic.json")
 @genesis_option(required=True)
 @option("--key", FILE, "the operator's secret key", "key_file", required=True)
 @option("--until-height", whole(1, 2**63 - 1, "H"), "the invitation is valid below this height", "until", required=True)
@@ -101,7 +101,7 @@ def _read_state(genesis: Genesis, ledger: str | None) -> ChainState:
         return read_certified_state(genesis, client)
 
 
-@member.command(example="member forget --genesis chain --key trainer --kafka kafka:9092 --ledger ledger:7100")
+@member.command(example="ops member forget --genesis chain --key trainer --kafka kafka:9092 --ledger ledger:7100")
 @option("--trainer", digest("KEY"), "with --dir: public key of the trainer whose updates are forgotten")
 @option("--before", HEIGHT, "forget only updates that started from a block below height H")
 @request_options
@@ -122,7 +122,7 @@ def forget(
     if compute_updates_window_s(state.params.sync) is None:
         raise UsageError(
             "This chain accepts updates of any age, so validators keep the keys of all of them and can forget none; "
-            "change --max-staleness first (flobc reconfigure --help)."
+            "change --max-staleness first (flobc ops reconfigure --help)."
         )
     members = load_members(chain, key_files, trainer, state)
     height = state.core.height
@@ -160,8 +160,10 @@ def _read_heights(given: str) -> tuple[int, int]:
 HEIGHTS = ValueType("A-B", "two heights such as 10-20, the lower one first", _read_heights)
 
 
-@member.command("grant-audit", example="member grant-audit --auditor KEY --blocks 10-20 --dir chain --out for-auditor")
-@option("--auditor", digest("KEY"), "the auditor's public key (flobc member keygen)", required=True)
+@member.command(
+    "grant-audit", example="ops member grant-audit --auditor KEY --blocks 10-20 --dir chain --out for-auditor"
+)
+@option("--auditor", digest("KEY"), "the auditor's public key (flobc ops member keygen)", required=True)
 @option("--blocks", HEIGHTS, "heights of the first and last block", required=True)
 @option("--secrets", PATH, "directory in which the validator stored secrets (default with --dir: all)")
 @option("--out", FILE, "write a file that opens these updates for the auditor, once a quorum approves")

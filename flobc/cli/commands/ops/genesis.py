@@ -1,15 +1,13 @@
-"""``flobc genesis``: create the chain of one owner, with all keys in one directory."""
+"""``flobc ops genesis``: create the chain of one owner, with all keys in one directory."""
 
 from __future__ import annotations
 
 import dataclasses
 from pathlib import Path
 
-import click
-
 from flobc.chain.influence import describe_influence
 from flobc.chain.run_directory import load_genesis
-from flobc.cli.click_extensions import Group, option
+from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
     NOT_FOR_SYSTEMS,
@@ -41,18 +39,13 @@ COMMON_OPTIONS = (
     "--admission",
     "--operator",
 )
-"""What ``flobc genesis new --help`` shows."""
+"""What ``flobc ops genesis --help`` shows."""
 
 
-@click.group(cls=Group)
-def genesis() -> None:
-    """Create a chain's genesis."""
-
-
-@genesis.command(
+@command(
     common=COMMON_OPTIONS,
     refused=NOT_FOR_SYSTEMS | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
-    example="genesis new --dir chain --task digits --trainers 6 --validators 4",
+    example="ops genesis --dir chain --task digits --trainers 6 --validators 4",
 )
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root", required=True)
 @option("--operator", KEY, "public key of the operator, who signs invitations")
@@ -61,7 +54,7 @@ def genesis() -> None:
 )
 @parameter_options(SERVICE_PARAMETERS)
 @own_data_options
-def new(root: Path, operator: str | None, rounds: int | None, given: Given, own: OwnData, console: Console) -> None:
+def genesis(root: Path, operator: str | None, rounds: int | None, given: Given, own: OwnData, console: Console) -> None:
     """Write a new chain's genesis, first model and keys, without starting the chain."""
     given = add_own_data(given, own)
     if rounds is not None:
@@ -69,7 +62,7 @@ def new(root: Path, operator: str | None, rounds: int | None, given: Given, own:
     ends_schedule = given.get("schedule", "constant") != "constant" and "schedule_rounds" not in given
     if "rounds" in given and not (given.get("dp_epsilon") or ends_schedule):
         raise UsageError(
-            "flobc genesis new takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
+            "flobc ops genesis takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
             "rate, because flobc up sets when services stop training; leave it out."
         )
     settings, task = resolve(given, purpose="system")
@@ -106,11 +99,11 @@ def read_public_key(flag: str, given: str) -> bytes:
     if text.startswith("flobc-ed25519-seed:"):
         raise UsageError(
             f"{path} is a secret key; never share it. {flag} takes the public key, which this command prints: "
-            f"flobc member public-key {path}"
+            f"flobc ops member public-key {path}"
         )
     try:
         return bytes(digest().parse(text))
     except ValueError:
         raise UsageError(
-            f"{path} holds no public key; write one there with: flobc member public-key KEY > {path}"
+            f"{path} holds no public key; write one there with: flobc ops member public-key KEY > {path}"
         ) from None

@@ -1,4 +1,4 @@
-"""``flobc reconfigure``: change the validators, trainers or parameters of a running chain."""
+"""``flobc ops reconfigure``: change the validators, trainers or parameters of a running chain."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def reconfigure() -> None:
         "--sizes",
         "--learning-rate",
     ),
-    example="reconfigure propose chain --add-validator KEY --out plan",
+    example="ops reconfigure propose chain --add-validator KEY --out plan",
 )
 @chain_argument
 @option("--out", PATH, "file to write the plan to", required=True)
@@ -98,7 +98,7 @@ def propose(
     plan = build_plan(state, changes, params)
     save_plan_file(out, plan)
     hint = (
-        f"{state.quorum} of the {len(state.validators)} validators must approve the plan with: flobc reconfigure "
+        f"{state.quorum} of the {len(state.validators)} validators must approve the plan with: flobc ops reconfigure "
         f"approve {out} --key KEY --genesis FILE --kafka HOST:PORT --ledger HOST:PORT"
     )
     print_plan(console, state, plan, {"file": str(out)}, hint)
@@ -116,7 +116,7 @@ def choose_training(state: ChainState, given: Given, console: Console) -> TrainS
     return training
 
 
-@reconfigure.command(example="reconfigure approve plan --dir chain --yes --wait")
+@reconfigure.command(example="ops reconfigure approve plan --dir chain --yes --wait")
 @argument("plan_file", path("PLAN"))
 @flag("--yes", "approve the plan; without this option, the plan is only shown")
 @flag("--wait", "wait until a block carries out the plan")
@@ -143,7 +143,9 @@ def approve(
     with chain.open_log() as log:
         send_approvals(log, state, plan, validators)
     if not wait:
-        hint = f"A block carries out the plan when {state.quorum} validators approve it; see: flobc reconfigure status"
+        hint = (
+            f"A block carries out the plan when {state.quorum} validators approve it; see: flobc ops reconfigure status"
+        )
         print_plan(console, state, plan, {"approved_by": len(validators)}, hint)
         return
     with chain.open_ledger() as ledger:
@@ -159,7 +161,7 @@ def is_carried_out(state: ChainState, plan: Plan) -> bool:
     return all(key in trainers for key in plan.admitted) and not any(key in trainers for key in plan.removed)
 
 
-@reconfigure.command(example="reconfigure withdraw --dir chain")
+@reconfigure.command(example="ops reconfigure withdraw --dir chain")
 @member_options
 def withdraw(chain: RunningChain, key_files: tuple[Path, ...], console: Console) -> None:
     """Withdraw a validator's approval. A plan that loses its quorum is not carried out."""
@@ -170,7 +172,7 @@ def withdraw(chain: RunningChain, key_files: tuple[Path, ...], console: Console)
     console.answer({"withdrawn_by": len(validators)}, f"Withdrawn for {show_count(len(validators), 'validator')}.")
 
 
-@reconfigure.command(example="reconfigure status chain")
+@reconfigure.command(example="ops reconfigure status chain")
 @chain_argument
 def status(location: ChainLocation, console: Console) -> None:
     """Show the validators in force, which plans they approve, and what a plan waits for.
