@@ -111,7 +111,11 @@ class RunningSites:
     def describe(self) -> str:
         """Return the ends of all logs, for a failed assertion."""
         paths = sorted(
-            (*self.folder.glob("*.log"), *self.folder.glob("*/logs/*/*"), *self.folder.glob("*/*/*/work/*.log"))
+            (
+                *self.folder.glob("*.log"),
+                *self.folder.glob("*/logs/*/*"),
+                *self.folder.glob(str(Path("*", "*", "*", "work", "*.log"))),
+            )
         )
         return "\n".join(f"{path}:\n{path.read_text(errors='replace')[-1500:]}" for path in paths)
 

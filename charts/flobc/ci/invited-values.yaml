@@ -3,8 +3,8 @@ genesis:
   create: false
   existingConfigMap: shared-chain
   invitation: {existingSecret: our-invitation}
-trainers: {replicas: 3, firstIndex: 4}
-validators: {replicas: 0}
+ratio: "3:0"
+trainers: {firstIndex: 4}
 ledgers:
   replicas: 0
   external: ["north-flobc-ledger.north.svc:7000"]

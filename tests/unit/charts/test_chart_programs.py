@@ -31,7 +31,8 @@ def test_every_argument_of_a_rule_may_be_given_with_its_default(name: str) -> No
     rule = item.declared.read_if[0].values[0]
     options = [PARAMETERS[item.owner].flag, f"{rule}:{name.partition('.')[2]}={item.kind.show(item.default)}"]
     arguments = get_pod(render({"chain": {"options": options}}), "r1-flobc-genesis")["containers"][0]["args"]
-    assert expand_arguments(parse_parameters(["ops", "genesis", *arguments]))[name] == item.default
+    given = parse_parameters(["ops", "genesis", "--dir", "chain", *arguments])
+    assert expand_arguments(given)[name] == item.default
 
 
 @pytest.mark.parametrize("rounds", [10, 30])

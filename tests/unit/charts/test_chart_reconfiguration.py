@@ -101,10 +101,11 @@ def test_the_names_of_the_jobs_fit_with_the_longest_prefix() -> None:
 
 @pytest.mark.parametrize("example", sorted(EXAMPLES.keys() - {"explorer"}))
 def test_a_ratio_applies_on_top_of_every_values_file(example: str) -> None:
-    """An explorer's release has no keys, and so neither role."""
-    items = render(load_values(example) | {"ratio": "2:1", "scaling": "helm"})
+    """An explorer's release has no keys, and so neither role. That of invited trainers has none for validators."""
+    validators = 0 if example == "invited" else 1
+    items = render(load_values(example) | {"ratio": f"2:{validators}", "scaling": "helm"})
     sets = [item for item in items if item["kind"] == "StatefulSet"]
-    for role, count in (("trainer", 2), ("validator", 1)):
+    for role, count in (("trainer", 2), ("validator", validators)):
         assert sum(item["spec"]["replicas"] for item in sets if role in item["metadata"]["name"]) == count
 
 
