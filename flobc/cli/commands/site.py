@@ -10,9 +10,9 @@ import click
 from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
-from flobc.cli.shared_options import ADDRESS, DIR, FILE, NAME
+from flobc.cli.shared_options import ADDRESS, DIR, NAME
 from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
-from flobc.config.value_types import choice, digest, expand_path, text, whole
+from flobc.config.value_types import choice, digest, expand_path, path, text, whole
 from flobc.errors import UsageError
 from flobc.ops.site.directory import (
     SECRETS,
@@ -32,7 +32,7 @@ _CLAIM = "claim:"
 """The beginning of a data set's path on Kubernetes."""
 _STANDING = {"without-code": "none", "approved-before": "approved-before"}
 """The ``code`` of the rule for each value of ``--approve``."""
-_DATASET = text("a data set as NAME=PATH", metavar="NAME=PATH")
+_DATASET = text("a data set as NAME=PATH", metavar="DATASET")
 
 
 @click.group(cls=Group)
@@ -42,7 +42,7 @@ def site() -> None:
 
 @site.command(example="site init south --dataset patients=patients.csv --address south.example.org:7000")
 @argument("name", NAME)
-@option("--dataset", _DATASET, "a file or folder, or claim:VOLUME on Kubernetes; repeatable", "datasets", multiple=True)
+@option("--dataset", _DATASET, "NAME=PATH, or NAME=claim:VOLUME on Kubernetes; repeatable", "datasets", multiple=True)
 @option("--address", ADDRESS, "where other sites reach this one; without it, the site only trains")
 @option("--slots", whole(1, 1000), "number of studies at once; each uses one port, from that of --address", default=2)
 @option("--approve", choice(*_STANDING), "studies to which the site consents by itself; repeatable", multiple=True)
@@ -80,7 +80,7 @@ def _read_dataset(given: str) -> tuple[str, str]:
 
 @site.command(example="site run south --federation oncology.json --id ID")
 @argument("root", DIR)
-@option("--federation", FILE, "the file that the founder has sent", "file", required=True)
+@option("--federation", path("FEDERATION"), "its file, which the founder has sent", "file", required=True)
 @option("--id", digest("ID"), "the federation's id; get it from the founder by phone", "expected", required=True)
 @option("--metrics", ADDRESS, "serve the site's metrics for Prometheus here")
 def run(root: Path, file: Path, expected: bytes, metrics: str | None, console: Console) -> None:

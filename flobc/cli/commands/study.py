@@ -71,6 +71,7 @@ _REFUSED = {
 _PARAMETERS = [item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name != "sizes"]
 _COMMON = ("--dir", "--release", "--dataset", "--purpose", "--label", "--schema", "--rounds", "--dp-epsilon")
 _TERMS = "the study"
+_DATASET = text("a name", metavar="DATASET")
 
 
 @click.group(cls=Group)
@@ -97,14 +98,14 @@ _terms_options = bundle(
     _read_terms,
     ("name", "dataset", "purpose", "sites", "min_sites", "min_validators", "sizes", "answer_within"),
     argument("name", NAME),
-    option("--dataset", NAME, "the name of the sites' data set", required=True, section=_TERMS),
+    option("--dataset", _DATASET, "the name of the sites' data set", required=True, section=_TERMS),
     option("--purpose", _SENTENCE, "what the study is for, in a sentence for stewards", required=True, section=_TERMS),
     option(
         "--sites", text("names", metavar="NAMES"), "the invited sites (default: all with the data set)", section=_TERMS
     ),
     option("--min-sites", whole(1, 256), "fewest sites of the study, and of each round (default: 3)", section=_TERMS),
     option("--min-validators", whole(1, 256), "fewest sites that also validate (default: 2)", section=_TERMS),
-    option("--sizes", text("sizes", metavar="NAME=N,..."), "numbers of examples that count in full", section=_TERMS),
+    option("--sizes", text("sizes", metavar="SIZES"), "agreed numbers of examples, as SITE=N,SITE=N", section=_TERMS),
     option(
         "--answer-within",
         duration(1000),

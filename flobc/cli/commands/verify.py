@@ -37,7 +37,7 @@ from flobc.studies.proof import StartedStudy
 @flag("--full", "also recompute each model from its updates")
 @reader_options
 @chain_id_option
-@option("--federation", digest("ID"), "the expected federation of a study; get its id from a member")
+@option("--federation", digest("FEDERATION"), "the id of a study's expected federation; get it from a member")
 def verify(
     location: ChainLocation,
     more: tuple[str, ...],
