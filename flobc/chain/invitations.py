@@ -14,10 +14,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.adapters.filesystem.key_files import create_private_file
-from flobc.chain.member_requests import send_requests
 from flobc.errors import DataError, ProtocolError, UsageError
-from flobc.ports.ledger_client import LedgerPeer
-from flobc.ports.topics import Topic
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -25,7 +22,6 @@ from flobc.protocol.identity import SEED_BYTES, Identity, short_id
 from flobc.protocol.messages import (
     Invitation,
     Join,
-    Request,
     countersigning_bytes,
     sign,
     verify_message,
@@ -56,7 +52,7 @@ def create_invitation(
     if admission.mode != "invite":
         raise UsageError(
             f"This chain's admission is {admission.mode!r}, so it accepts no invitations; its validators can "
-            "change that (flobc reconfigure --help)."
+            "change that (flobc ops reconfigure --help)."
         )
     if admission.operator != operator.public_key:
         expected = "nobody" if admission.operator is None else short_id(admission.operator)
@@ -82,7 +78,7 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
     except OSError as error:
         raise DataError(f"Cannot read the invitation {path}: {error.strerror}; check its permissions.") from error
     if text is None:
-        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc member invite")
+        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc ops member invite")
     try:
         invited = _read_invited(text)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError):
@@ -130,23 +126,6 @@ def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> J
     return build_join(genesis, trainer, None if invitation is None else load_invitation(invitation, genesis))
 
 
-def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, join: Join, timeout_s: float) -> int:
-    """Send the request until a certified state contains the trainer, and return that state's height.
-
-    **Raises** UsageError if the chain does not admit the trainer, TransientError like ``send_requests``.
-    """
-
-    def is_admitted(state: ChainState, _: Request) -> bool:
-        if join.trainer in state.core.trainers:
-            return True
-        health_issue = find_health_issue(state, join)
-        if health_issue is not None:
-            raise UsageError(f"The chain does not admit this trainer: {health_issue}")
-        return False
-
-    return send_requests(genesis, ledger, updates, [join], is_admitted, timeout_s).height
-
-
 def find_health_issue(state: ChainState, join: Join) -> str | None:
     """Return why the chain will not grant this request unless a plan changes it, or None (CHAIN-9).
 
@@ -159,18 +138,20 @@ def find_health_issue(state: ChainState, join: Join) -> str | None:
     if join.trainer in state.validators:
         return f"the key {name} is a validator of this chain; a trainer needs a key of its own."
     if join.trainer in core.removed:
-        return f"the validators have removed the key {name}; only they can admit it again (flobc reconfigure --help)."
+        return (
+            f"the validators have removed the key {name}; only they can admit it again (flobc ops reconfigure --help)."
+        )
     if admission.mode == "allowlist":
         return (
-            f"the key {name} is not on its allowlist; use a trainer's key that flobc genesis show lists, or ask the "
-            "validators to add this one (flobc reconfigure --help)."
+            f"the key {name} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
+            "validators to add this one (flobc ops reconfigure --help)."
         )
     if len(core.trainers) >= admission.max_trainers:
         return f"the chain has {len(core.trainers)} trainers, which is its maximum."
     if admission.mode == "open":
         return None
     if invitation is None or invitation.operator != admission.operator:
-        return f"the key {name} needs an invitation of the chain's operator (flobc member invite); give its file."
+        return f"the key {name} needs an invitation of the chain's operator (flobc ops member invite); give its file."
     if core.height >= invitation.expires_height:
         return f"the invitation expired at height {invitation.expires_height}; ask the operator for a new one."
     if core.invitations.get(invitation.invite_key, 0) >= invitation.max_joins:

@@ -39,7 +39,7 @@ _CHANGEABLE = re.compile(r"--validators \d+ (--admission \S+).*")
 
 
 def publish_genesis(options: Sequence[str]) -> None:
-    """Create and store the chain unless it exists. ``options`` are passed to ``flobc genesis new``.
+    """Create and store the chain unless it exists. ``options`` are passed to ``flobc ops genesis``.
 
     **Raises** FlobcError.
     """
@@ -101,7 +101,7 @@ def build_first_model(arguments: Sequence[str]) -> None:
     """Compute a chain's first model again, as its creator did. The arguments are GENESIS, FOLDER and SEED.
 
     Every validator does this, because a model is too large for a ConfigMap. **Raises** UsageError if this machine
-    computes another model, unless validators of other releases can provide the right one (HAS_PEERS).
+    computes another model.
     """
     genesis = load_genesis_file(Path(arguments[0]))
     models = FileModels(Path(arguments[1]))
@@ -111,21 +111,17 @@ def build_first_model(arguments: Sequence[str]) -> None:
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(get_data_directory(), int(arguments[2])))
     first = compute_first_model(task, genesis.model, int(arguments[2]))
-    problem = f"With the seed {arguments[2]}, this machine computes another first model than the chain's"
-    if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
-        models.put(genesis.initial_model, first)
-    elif "HAS_PEERS" in os.environ:
-        print(f"{problem}, so the validator will fetch it from validators.peers.", file=sys.stderr)
-    else:
+    if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
         raise UsageError(
-            f"{problem}; correct chain.seed, or run validators on machines with the processor type on which the chain "
-            "was created."
+            f"With the seed {arguments[2]}, this machine computes another first model than the chain's; correct "
+            "chain.seed, or run validators on machines with the processor type on which the chain was created."
         )
+    models.put(genesis.initial_model, first)
 
 
 def create_chain(root: Path, options: Sequence[str]) -> None:
-    """Run ``flobc genesis new`` as a process; it parses the options and reports errors itself."""
-    command = [sys.executable, "-m", "flobc.cli.main", "genesis", "new", "--quiet", "--dir", str(root), *options]
+    """Run ``flobc ops genesis`` as a process; it parses the options and reports errors itself."""
+    command = [sys.executable, "-m", "flobc.cli.main", "ops", "genesis", "--quiet", "--dir", str(root), *options]
     done = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
     if done.returncode:
         raise SystemExit(done.returncode)
@@ -142,7 +138,7 @@ def require_same_chain(chain: str, before: str | None, options: Sequence[str]) -
 
 
 def _lay_out_keys(client: NamespaceClient, root: Path, role: str, options: Sequence[str]) -> bool:
-    """Write a role's stored keys into the folders in which ``flobc genesis new`` expects them.
+    """Write a role's stored keys into the folders in which ``flobc ops genesis`` expects them.
 
     Return whether there is a Secret with keys. **Raises** UsageError when the Secret lacks a key.
     """
@@ -166,7 +162,7 @@ def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) ->
     missing = [node for node in nodes if node not in present]
     if missing:
         raise UsageError(
-            f"The Secret {secret} lacks {', '.join(missing)}; create the keys with `flobc member keygen` and add them."
+            f"The Secret {secret} lacks {', '.join(missing)}; create them with `flobc ops member keygen` and add them."
         )
 
 

@@ -132,7 +132,7 @@ class Overview(_Model):
         """Return the study with this name to which the site is bound, or else the newest one, or None."""
         named = [study for study in self.studies if study.name == name]
         bound = [study for study in named if study.sites.get(self.name, _NONE).state in _BOUND]
-        return (bound or named or [None])[-1]
+        return (bound or named)[-1] if named else None
 
 
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:

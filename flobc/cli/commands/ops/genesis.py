@@ -1,0 +1,109 @@
+"""``flobc ops genesis``: create the chain of one owner, with all keys in one directory."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+
+from flobc.chain.influence import describe_influence
+from flobc.chain.run_directory import load_genesis
+from flobc.cli.click_extensions import command, option
+from flobc.cli.output import Console
+from flobc.cli.run_options import (
+    NOT_FOR_SYSTEMS,
+    SERVICE_PARAMETERS,
+    OwnData,
+    add_own_data,
+    own_data_options,
+    parameter_options,
+)
+from flobc.cli.shared_options import DIR, KEY
+from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.value_types import digest, expand_path
+from flobc.errors import UsageError
+from flobc.federation.settings import resolve, set_members
+from flobc.ops.local.system import create_system
+from flobc.protocol.genesis import get_chain_id
+from flobc.task_api.task import Task
+
+_MAX_KEY_BYTES = 4_096
+COMMON_OPTIONS = (
+    "--dir",
+    "--task",
+    "--data",
+    "--label",
+    "--trainers",
+    "--validators",
+    "--preset",
+    "--admission",
+    "--operator",
+)
+"""What ``flobc ops genesis --help`` shows."""
+
+
+@command(
+    common=COMMON_OPTIONS,
+    refused=NOT_FOR_SYSTEMS | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
+    example="ops genesis --dir chain --task digits --trainers 6 --validators 4",
+)
+@option("--dir", DIR, "write genesis, first model and every node's key here", "root", required=True)
+@option("--operator", KEY, "public key of the operator, who signs invitations")
+@option(
+    "--rounds", PARAMETERS["rounds"].kind, "number of rounds that the chain trains; --dp-epsilon must last for them"
+)
+@parameter_options(SERVICE_PARAMETERS)
+@own_data_options
+def genesis(root: Path, operator: str | None, rounds: int | None, given: Given, own: OwnData, console: Console) -> None:
+    """Write a new chain's genesis, first model and keys, without starting the chain."""
+    given = add_own_data(given, own)
+    if rounds is not None:
+        given = {**given, "rounds": rounds}
+    ends_schedule = given.get("schedule", "constant") != "constant" and "schedule_rounds" not in given
+    if "rounds" in given and not (given.get("dp_epsilon") or ends_schedule):
+        raise UsageError(
+            "flobc ops genesis takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
+            "rate, because flobc up sets when services stop training; leave it out."
+        )
+    settings, task = resolve(given, purpose="system")
+    if operator is not None:
+        settings = set_members(settings, operator=read_public_key("--operator", operator))
+    _write_chain(settings, task, root, console)
+
+
+def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Console) -> None:
+    """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
+    create_system(root, settings, task, 0)
+    made = load_genesis(root)
+    chain = get_chain_id(made).hex()
+    influence = describe_influence(made.params, made.trainers)
+    counts = {"trainers": settings.trainers, "validators": settings.validators}
+    hint = (
+        f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
+        f"safe place. Influence on the model: {influence}."
+    )
+    console.answer({"directory": str(root), "chain": chain, **counts, "influence": influence}, chain, hint=hint)
+
+
+def read_public_key(flag: str, given: str) -> bytes:
+    """Return a public key. ``given`` is the key in hex, or the path of a file that holds it.
+
+    **Raises** UsageError if ``given`` is neither, or if the file holds a secret key.
+    """
+    path = expand_path(given)
+    if not path.is_file():
+        kind = dataclasses.replace(digest(), expected="a public key of 64 hex digits or a file that holds one")
+        return bytes(kind.read(flag, given))
+    with path.open("rb") as file:
+        text = file.read(_MAX_KEY_BYTES).decode(errors="replace").strip()
+    if text.startswith("flobc-ed25519-seed:"):
+        raise UsageError(
+            f"{path} is a secret key; never share it. {flag} takes the public key, which this command prints: "
+            f"flobc ops member public-key {path}"
+        )
+    try:
+        return bytes(digest().parse(text))
+    except ValueError:
+        raise UsageError(
+            f"{path} holds no public key; write one there with: flobc ops member public-key KEY > {path}"
+        ) from None
