@@ -11,7 +11,7 @@ PLAN ?= examples/load/release.yaml
 FLOWER_VENV ?= .venv-flower
 BIN := $(VENV)/bin
 READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
-IMAGES := $(foreach role,ledger explorer validator trainer,flobc-$(role):$(TAG))
+IMAGES := $(foreach role,ledger explorer validator trainer site,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
 .PHONY: help setup demo run kafka test test-all test-base test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
@@ -104,7 +104,7 @@ dashboards: $(READY) ## Grafana's boards, made by tools/dashboards
 	@$(BIN)/python -m tools.dashboards
 
 images: ## the services' images, in the Docker engine here: make images TAG=0.1.0
-	@for role in ledger explorer validator trainer; do docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
+	@for role in ledger explorer validator trainer site; do docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
 
 kind-up: ## a Kubernetes cluster of Docker containers, with the images in it; builds missing images
 	@for program in docker kind kubectl helm; do command -v $$program >/dev/null || { echo "make kind-up needs $$program, and there is none on the PATH: install it and try again." >&2; exit 1; }; done

@@ -123,3 +123,27 @@ LABEL org.opencontainers.image.title="flobc-trainer" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
 ENTRYPOINT ["python", "-m", "flobc_trainer"]
+
+FROM installer AS site-packages
+ARG PIP_INDEX_URL
+COPY requirements/site.txt /build/
+RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/site.txt
+
+# A site and its studies, each of which runs all four programs in one pod. It shares the layer of torch with learners.
+FROM runtime AS site
+COPY --from=torch /opt/torch /opt/torch
+COPY --from=site-packages /opt/venv /opt/venv
+COPY --from=library /app /app
+COPY --from=kernels /usr/local/share/flobc /usr/local/share/flobc
+ENV PYTHONPATH=/app:/opt/torch
+COPY services/ledger/flobc_ledger /app/flobc_ledger
+COPY services/explorer/flobc_explorer /app/flobc_explorer
+COPY services/validator/flobc_validator /app/flobc_validator
+COPY services/trainer/flobc_trainer /app/flobc_trainer
+ARG VERSION=0
+ARG REVISION=unknown
+LABEL org.opencontainers.image.title="flobc-site" \
+      org.opencontainers.image.description="Answers a federation's proposals, and runs the studies it consents to." \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}"
+ENTRYPOINT ["python", "-m", "flobc.ops.site.pod"]

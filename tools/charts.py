@@ -1,9 +1,9 @@
-"""Generate the files that derive from the Helm chart, or check that they are up to date.
+"""Generate the files that derive from the Helm charts, or check that they are up to date.
 
 - Each key's comment and default in values.yaml are copied to values.schema.json and to the table of README.md.
 - The definitions ``generated.*`` of values.schema.json are made from the programs' declarations. The rest of that file
   is written by hand.
-- The chart is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm, and with
+- charts/flobc is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm, and with
   ci/everything-values.yaml to tests/unit/charts/golden/. So a change of the chart shows its effects in a review.
 
 Usage: python -m tools.charts [--check]
@@ -23,6 +23,7 @@ from tools.chart_programs import GENERATED, build_definitions
 from tools.generated import ROOT, write_or_check
 
 CHART = ROOT / "charts" / "flobc"
+SITE_CHART = ROOT / "charts" / "flobc-site"
 README = CHART / "README.md"
 SCHEMA = CHART / "values.schema.json"
 KEY = re.compile(r"^( *)([A-Za-z][\w]*):(.*)$")
@@ -184,24 +185,26 @@ def is_test(item: Item) -> bool:
     return bool(item["metadata"]["labels"]["app.kubernetes.io/component"] == "test")
 
 
-def describe() -> dict[Path, str]:
-    """Return the new text of the schema and of the README."""
-    values = read_values((CHART / "values.yaml").read_text(encoding="utf-8"))
-    readme = README.read_text(encoding="utf-8")
-    before, rest = readme.split(BEGIN)
-    schema = describe_schema(json.loads(SCHEMA.read_text(encoding="utf-8")), values)
-    written = {name: part for name, part in schema["definitions"].items() if not name.startswith(GENERATED)}
-    schema["definitions"] = written | build_definitions(CHART / "templates")
+def describe(chart: Path = CHART) -> dict[Path, str]:
+    """Return the new text of a chart's schema and README."""
+    values = read_values((chart / "values.yaml").read_text(encoding="utf-8"))
+    readme = chart / README.name
+    before, rest = readme.read_text(encoding="utf-8").split(BEGIN)
+    schema = describe_schema(json.loads((chart / SCHEMA.name).read_text(encoding="utf-8")), values)
+    if chart == CHART:
+        written = {name: part for name, part in schema["definitions"].items() if not name.startswith(GENERATED)}
+        schema["definitions"] = written | build_definitions(CHART / "templates")
     return {
-        README: f"{before}{BEGIN}\n{build_table(values)}\n{END}{rest.split(END)[1]}",
-        SCHEMA: json.dumps(schema, indent=2) + "\n",
+        readme: f"{before}{BEGIN}\n{build_table(values)}\n{END}{rest.split(END)[1]}",
+        chart / SCHEMA.name: json.dumps(schema, indent=2) + "\n",
     }
 
 
 def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
     there = [path for folder in (GOLDEN, RENDERED) for path in folder.glob("*.yaml")]
-    described = write_or_check(describe(), arguments, "make charts")  # the chart itself contains some of these
+    # First, because the charts themselves contain these files.
+    described = write_or_check(describe() | describe(SITE_CHART), arguments, "make charts")
     return described or write_or_check(build(), arguments, "make charts", there)
 
 

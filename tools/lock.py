@@ -6,7 +6,7 @@ There is one resolution, with hashes, for every supported platform and Python. I
     uv.txt      the installer, fetched by pip
     torch.txt   the ordinary wheels of torch and torchvision, and the GPU libraries that only they need
     lock.txt    everything else, including torch's pure-Python dependencies
-    learner.txt, ledger.txt, explorer.txt: FLoBC with the extras in `PARTS`, for the images; torch itself is left out
+    learner.txt, ledger.txt, explorer.txt, site.txt: FLoBC with the extras in `PARTS`, without torch itself
 
 `flower.txt` is a second resolution, with flwr and without the development tools. It lists only the packages that the
 first resolution lacks or has in another version, because `.venv-flower` takes all others from `.venv`.
@@ -29,6 +29,7 @@ PARTS = {
     "learner.txt": ("data", "services", "torch", "tracing"),
     "ledger.txt": ("s3", "services", "tracing"),
     "explorer.txt": ("explorer", "services"),
+    "site.txt": ("data", "explorer", "kubernetes", "services", "torch", "tracing"),
 }
 UNLOCKED = ("flower",)
 """Extras that do not fit the other ones: flwr needs an older protobuf than the development tools."""

@@ -9,10 +9,11 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-VALUES = ROOT / "charts" / "flobc" / "values.yaml"
+VALUES = [ROOT / "charts" / chart / "values.yaml" for chart in ("flobc", "flobc-site")]
 VERSIONS = {
     "flobc/version.py": r'^__version__ = "(.+)"$',
     "charts/flobc/Chart.yaml": r'^appVersion: "(.+)"$',
+    "charts/flobc-site/Chart.yaml": r'^appVersion: "(.+)"$',
 }
 EMPTY = '  registry: ""\n'
 
@@ -44,8 +45,8 @@ def main(arguments: list[str]) -> int:
         if arguments[0] == "describe":
             print(describe(*arguments[1:]))
         else:
-            text = set_registry(VALUES.read_text(encoding="utf-8"), arguments[1])
-            VALUES.write_text(text, encoding="utf-8")
+            for path in VALUES:
+                path.write_text(set_registry(path.read_text(encoding="utf-8"), arguments[1]), encoding="utf-8")
     except ValueError as error:
         print(error, file=sys.stderr)
         return 1

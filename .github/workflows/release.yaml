@@ -1,4 +1,4 @@
-# A tag such as v0.1.0 releases the images, the Helm chart and the Python package of this version (docs/releases.md).
+# A tag such as v0.1.0 releases the images, the Helm charts and the Python package of this version (docs/releases.md).
 name: release
 on:
   push:
@@ -29,11 +29,12 @@ jobs:
     permissions: {contents: read, packages: write, id-token: write, attestations: write}
     strategy:
       matrix:
-        role: [ledger, explorer, validator, trainer]
-        suffix: [""] # with it, the next lines add images; without it, they would change two of the four
+        role: [ledger, explorer, validator, trainer, site]
+        suffix: [""] # with it, the next lines add images; without it, they would change three of the five
         include:
           - {role: validator, suffix: -cuda}
           - {role: trainer, suffix: -cuda}
+          - {role: site, suffix: -cuda}
     env:
       IMAGE: ${{ needs.check.outputs.registry }}/flobc-${{ matrix.role }}
     steps:
@@ -69,13 +70,16 @@ jobs:
     needs: [check, images]
     runs-on: ubuntu-latest
     permissions: {contents: read, packages: write, id-token: write, attestations: write}
+    strategy:
+      matrix:
+        chart: [flobc, flobc-site]
     env:
       IMAGES: ${{ needs.check.outputs.registry }}
     steps:
       - uses: actions/checkout@v5
       - uses: azure/setup-helm@v4
       - run: python3 tools/release.py set-registry "$IMAGES"
-      - run: helm package charts/flobc
+      - run: helm package charts/${{ matrix.chart }}
       - run: helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
         env: {TOKEN: "${{ secrets.GITHUB_TOKEN }}"}
       - id: push
@@ -89,7 +93,7 @@ jobs:
           password: ${{ secrets.GITHUB_TOKEN }}
       - uses: actions/attest-build-provenance@v3
         with:
-          subject-name: ${{ env.IMAGES }}/charts/flobc
+          subject-name: ${{ env.IMAGES }}/charts/${{ matrix.chart }}
           subject-digest: ${{ steps.push.outputs.digest }}
           push-to-registry: true
 

@@ -1,13 +1,15 @@
-"""A small part of the Kubernetes API over HTTP, for the real client: StatefulSets, autoscalers, pods, nodes.
+"""A small part of the Kubernetes API over HTTP, for the real client: StatefulSets, pods, ConfigMaps and others.
 
 It keeps objects and counts pods up or down when it is told; the rules of a real API server are its own.
 """
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 import threading
+import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -20,6 +22,8 @@ from tests.support.kube_forward import forward
 
 NAMESPACE, RELEASE = "flobc", "lab"
 NODE = "node-1"
+CORE = f"/api/v1/namespaces/{NAMESPACE}"
+MISSING = (404, {"kind": "Status", "code": 404, "message": "not found"})
 Objects = dict[str, dict[str, Any]]
 
 
@@ -34,6 +38,9 @@ class KubeApi:
     deployments: Objects = field(default_factory=dict)
     autoscalers: Objects = field(default_factory=dict)
     pods: Objects = field(default_factory=dict)
+    config_maps: Objects = field(default_factory=dict)
+    claims: Objects = field(default_factory=dict)
+    calls: list[str] = field(default_factory=list)
     summary: dict[str, Any] = field(default_factory=dict)
     refusals: dict[str, int] = field(default_factory=dict)
     patches: list[tuple[str, int]] = field(default_factory=list)
@@ -114,7 +121,35 @@ class KubeApi:
             return 200, {"metadata": {"name": NODE}, "status": {"capacity": {"cpu": "4"}}}
         if path == f"/api/v1/nodes/{NODE}/proxy/stats/summary":
             return 200, self.summary
-        return 404, {"kind": "Status", "code": 404, "message": "not found"}
+        kind, _, name = path.removeprefix(f"{CORE}/").partition("/")
+        found = {"configmaps": self.config_maps, "persistentvolumeclaims": self.claims}.get(kind, {}).get(name)
+        return MISSING if found is None else (200, found)
+
+    def create_pod(self, pod: dict[str, Any]) -> tuple[int, Any]:
+        """Status and body of a POST. The pod stays pending."""
+        if pod["metadata"]["name"] in self.pods:
+            return 409, {"kind": "Status", "code": 409}
+        pod["metadata"]["uid"] = str(uuid.uuid4())
+        self.pods[pod["metadata"]["name"]] = pod | {"status": {"phase": "Pending"}}
+        return 201, pod
+
+    def delete_pod(self, name: str) -> tuple[int, Any]:
+        """Status and body of a DELETE. The pod stays until the test removes it, as it would while it stops."""
+        if name not in self.pods:
+            return MISSING
+        self.pods[name]["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+        return 200, self.pods[name]
+
+    def patch_config_map(self, name: str, body: Any) -> tuple[int, Any]:
+        """Status and body of a PATCH of ``binaryData``."""
+        if name not in self.config_maps:
+            return MISSING
+        merged = self.config_maps[name].get("binaryData", {}) | body["binaryData"]
+        data = {key: value for key, value in merged.items() if value is not None}
+        if sum(len(base64.b64decode(value)) for value in data.values()) > 1 << 20:
+            return 422, {"kind": "Status", "code": 422}
+        self.config_maps[name]["binaryData"] = data
+        return 200, self.config_maps[name]
 
     def patch_scale(self, path: str, body: Any) -> tuple[int, Any]:
         """Status and body of a PATCH of ``/scale``."""
@@ -146,9 +181,19 @@ def serving_api() -> Iterator[KubeApi]:
 
         def do_PATCH(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            self._reply(*api.patch_scale(urlsplit(self.path).path, body))
+            path = urlsplit(self.path).path
+            if path.startswith(f"{CORE}/configmaps/"):
+                return self._reply(*api.patch_config_map(path.rpartition("/")[2], body))
+            return self._reply(*api.patch_scale(path, body))
+
+        def do_POST(self) -> None:
+            self._reply(*api.create_pod(json.loads(self.rfile.read(int(self.headers["Content-Length"])))))
+
+        def do_DELETE(self) -> None:
+            self._reply(*api.delete_pod(urlsplit(self.path).path.rpartition("/")[2]))
 
         def _reply(self, status: int, body: Any) -> None:
+            api.calls.append(self.command)
             data = json.dumps(body).encode()
             self.send_response(status)
             self.send_header("Content-Type", "application/json")

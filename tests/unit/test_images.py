@@ -23,7 +23,7 @@ def read_pins(name: str) -> dict[str, str]:
     return {block.splitlines()[0]: block for block in blocks}
 
 
-@pytest.mark.parametrize("part", ["learner", "ledger", "explorer"])
+@pytest.mark.parametrize("part", ["learner", "ledger", "explorer", "site"])
 def test_an_image_s_lock_file_is_a_part_of_the_whole(part: str) -> None:
     whole, pins = read_pins("lock"), read_pins(part)
     assert pins
@@ -67,6 +67,14 @@ def test_an_image_keeps_the_rules(role: str) -> None:
         for source in line.split():
             assert (ROOT / source).exists(), source
             assert f"!{source.split('/')[0]}" in ignored, source
+
+
+def test_a_site_s_image_has_every_program_and_the_packages_of_each() -> None:
+    text = collect_instructions("site")
+    assert sorted(re.findall(r"COPY services/(\w+)", text)) == sorted(ROLES)
+    assert re.findall(r"(?m)^USER (.*)$", text) == ["10001:10001"]
+    assert read_pins("site").keys() >= read_pins("learner").keys() | read_pins("explorer").keys()
+    assert any(first.startswith("kubernetes==") for first in read_pins("site"))
 
 
 def test_a_trainer_and_a_validator_share_every_layer_but_their_own_files() -> None:

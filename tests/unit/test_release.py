@@ -52,6 +52,12 @@ def test_a_released_chart_pulls_the_released_images(workflow: Item, tmp_path: Pa
         assert get_pod(items, f"r1-flobc-{role}")["containers"][0]["image"] in list_tags(workflow)
 
 
+def test_the_chart_of_a_site_is_released_with_its_image(workflow: Item) -> None:
+    assert "flobc-site" in workflow["jobs"]["chart"]["strategy"]["matrix"]["chart"]
+    assert f"{REGISTRY}/flobc-site:0.1.0" in list_tags(workflow)
+    assert REGISTRY in set_registry((CHART.with_name("flobc-site") / "values.yaml").read_text(), REGISTRY)
+
+
 def test_images_with_cuda_are_released_as_the_example_names_them(workflow: Item) -> None:
     named = load_values("gpu")["image"]["references"].values()
     released = {tag.rpartition("/")[2] for tag in list_tags(workflow)}

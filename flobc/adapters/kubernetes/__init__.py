@@ -1,4 +1,4 @@
-"""Scales a Helm release of the chart, measures its CPU usage, and connects to its pods, through the Kubernetes API."""
+"""Scales and measures a Helm release, connects to its pods, and runs a site's studies, through the Kubernetes API."""
 
 from flobc.adapters.kubernetes.client import Cluster, PodForward, connect, require_ledgers
 from flobc.adapters.kubernetes.scaler import HelmRelease, KubernetesScaler, PodMeter

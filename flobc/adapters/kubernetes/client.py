@@ -24,6 +24,8 @@ RETRY_S = 2.0
 INSTANCE = "app.kubernetes.io/instance"
 COMPONENT = "app.kubernetes.io/component"
 """The labels on all objects of the chart: the release and the role."""
+LOAD_RIGHTS = "docs/load.md"
+SITE_RIGHTS = "docs/sites-on-kubernetes.md"
 _PASSING = (409, 429, 500, 502, 503, 504)
 
 
@@ -69,8 +71,11 @@ def _load(kubeconfig: str | None, context: str | None) -> client.Configuration:
 
 
 @contextmanager
-def in_our_words(what: str) -> Iterator[None]:
-    """Translate the API's errors. **Raises** TransientError when a retry may help, otherwise UsageError."""
+def in_our_words(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
+    """Translate the API's errors. ``rights`` is the page that lists the required rights.
+
+    **Raises** TransientError when a retry may help, otherwise UsageError.
+    """
     try:
         yield
     except ApiException as error:
@@ -79,7 +84,7 @@ def in_our_words(what: str) -> Iterator[None]:
             raise TransientError(f"The cluster could not {what} ({reason}); try again later.", RETRY_S) from error
         if error.status in (401, 403):
             raise UsageError(
-                f"You are not allowed to {what} in this cluster ({reason}); docs/load.md lists the required rights."
+                f"You are not allowed to {what} in this cluster ({reason}); {rights} lists the required rights."
             ) from error
         raise UsageError(f"The cluster refused to {what} ({reason}); check with kubectl.") from error
     except (urllib3.exceptions.HTTPError, OSError) as error:
@@ -171,7 +176,8 @@ class PodForward:
                 forward.close()
 
     def _find_pod(self) -> str:
-        with in_our_words(f"list the pods of {self._namespace}"):
+        rights = SITE_RIGHTS if self._role == "site" else LOAD_RIGHTS
+        with in_our_words(f"list the pods of {self._namespace}", rights):
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={self._role}",

@@ -28,7 +28,7 @@ ROOT = Path(__file__).resolve().parents[3]
 STAND_INS = Path(__file__).with_name("images")
 DEBIAN = "localhost/flobc-test/debian:bookworm"
 BASES = {"python": "python:3.11-slim", "redis": "redis:8.2.2", "kafka": f"apache/kafka:{KAFKA_VERSION}"}
-ROLES = ("ledger", "explorer", "validator", "trainer")
+ROLES = ("ledger", "explorer", "validator", "trainer", "site")
 TORCH_VERSION = (ROOT / "requirements" / "torch.txt").read_text().partition("\ntorch==")[2].split()[0]
 _START_S = 60
 _CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")

@@ -1,0 +1,76 @@
+{{/* The template of a study's pod. flobc/adapters/kubernetes/study_pods.py adds the command, the owner, the mounts of
+     the study's folders and data sets, and the port of its slot. */}}
+{{- define "site.studyPod" -}}
+{{- $studies := .Values.studies -}}
+{{- $port := include "site.port" . | int -}}
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ include "site.name" . }}-study
+  labels: {{- include "site.selector" (dict "root" . "role" "study") | nindent 4 }}
+spec:
+  {{- include "site.pod" . | nindent 2 }}
+  serviceAccountName: {{ include "site.name" . }}-study
+  automountServiceAccountToken: false
+  restartPolicy: Never # the site replaces a pod that has ended
+  shareProcessNamespace: true # the pause container then is process 1, and reaps the detached nodes
+  terminationGracePeriodSeconds: 30
+  {{- with $studies.runtimeClassName }}
+  runtimeClassName: {{ . | quote }}
+  {{- end }}
+  # No fsGroup, with which Kubernetes could change the owner of the data sets' files.
+  securityContext:
+    {{- include "site.user" . | nindent 4 }}
+    supplementalGroups: {{ toJson $studies.supplementalGroups }}
+    {{- if and $port (lt $port 1024) }}
+    sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "{{ $port }}"}]
+    {{- end }}
+  {{- if eq .Values.storage.accessMode "ReadWriteOnce" }}
+  affinity:
+    podAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        - topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 14 }}
+  {{- end }}
+  initContainers:
+    - name: redis
+      restartPolicy: Always # a sidecar: it stops after the ledger, and does not keep the pod alive
+      image: {{ $studies.redis.image | quote }}
+      # Half of the container's memory, because pages may be duplicated while Redis rewrites its append-only file.
+      command:
+        - sh
+        - -c
+        - >-
+          mkdir -p /study/work/redis && exec redis-server --bind 127.0.0.1 --dir /study/work/redis
+          --appendonly yes --appendfsync everysec --save "" --rdbcompression no
+          --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction
+      env:
+        - name: MEMORY_BYTES
+          valueFrom: {resourceFieldRef: {resource: limits.memory}}
+      securityContext: {{ include "site.restricted" . }}
+      resources: {{ toJson $studies.redis.resources }}
+      volumeMounts: []
+  containers:
+    - name: study
+      {{- include "site.image" . | nindent 6 }}
+      env:
+        - {name: FLOBC_REDIS, value: "127.0.0.1:6379"}
+        - {name: FLOBC_METRICS, value: "0.0.0.0:9100"}
+      ports:
+        - {name: ledger, containerPort: 9100}
+        - {name: trainer, containerPort: 9101}
+        - {name: validator, containerPort: 9102}
+      securityContext: {{ include "site.restricted" . }}
+      resources: {{ toJson $studies.resources }}
+      volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+        - {name: shm, mountPath: /dev/shm}
+  volumes:
+    - name: site
+      persistentVolumeClaim: {claimName: {{ include "site.claim" . | quote }}}
+    - name: tmp
+      emptyDir: {}
+    - name: shm # processes share models here, and the default has only 64 MB
+      emptyDir: {medium: Memory}
+{{- end -}}

@@ -1,0 +1,116 @@
+# Settings of the chart. Helm refuses unknown keys and wrong values by values.schema.json. README.md lists all
+# settings; it is generated from these comments.
+
+# The text of the federation file: `--set-file federation=FILE`.
+federation: ""
+# The federation's id, which the members have compared: `--set id=ID`.
+id: ""
+
+# From site.yaml: how many studies run at once.
+slots: 1
+# From site.yaml: the data sets by name. A path is `claim:NAME` or `claim:NAME/PATH`.
+datasets: {}
+# From site.yaml: environment variables for the nodes of studies.
+environment: {}
+
+# From secrets.json: the site's identity.
+secrets:
+  # The site's name in the federation.
+  name: ""
+  # The key with which the site signs.
+  key: ""
+  # The key of its TLS certificate.
+  tlsKey: ""
+# A Secret with the key `secrets.json`. With it, set only `secrets.name`; Helm then stores no key.
+existingSecret: ""
+
+# The site's access to the federation's Kafka.
+kafka:
+  # The site's password.
+  password: ""
+  # A Secret with the key `password`, in place of `kafka.password`.
+  existingSecret: ""
+
+# The container image of the site and its studies.
+image:
+  # The registry with flobc-site; "" if the nodes have it already.
+  registry: ""
+  # The tag; "" means the chart's appVersion.
+  tag: ""
+  # A complete reference, such as an image with more packages. It replaces registry and tag.
+  reference: ""
+  # The pull policy: Always, IfNotPresent or Never.
+  pullPolicy: IfNotPresent
+  # Names of the Secrets for a private registry.
+  pullSecrets: []
+
+# The volume with the site's consents, privacy budgets, studies and results. It outlives the release.
+storage:
+  # Its size.
+  size: 10Gi
+  # Its storage class; "" means the cluster's default.
+  storageClassName: ""
+  # ReadWriteOnce keeps studies on the site's node; with ReadWriteMany they run on any node.
+  accessMode: ReadWriteOnce
+  # A claim of your own, in place of a new one.
+  existingClaim: ""
+
+# The Service at which other sites reach this site's validators. Slot n has the first port plus n.
+service:
+  # ClusterIP, LoadBalancer or NodePort. Node ports equal the Service's ports.
+  type: ClusterIP
+  # The first port; 0 means the port on the site's card. Set it if the federation file does not have the card yet.
+  port: 0
+  # Annotations, for example for a load balancer.
+  annotations: {}
+
+# The node labels that the site and its studies require.
+nodeSelector: {}
+# The tolerations of the site and its studies.
+tolerations: []
+
+# The pod that answers proposals.
+site:
+  # Its requests and limits.
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  # More environment variables, as in a container.
+  extraEnv: []
+
+# The pod of each study.
+studies:
+  # Requests and limits of trainer, validator, ledger and explorer together. Add a GPU here.
+  resources:
+    requests: {cpu: 250m, memory: 1Gi}
+    limits: {memory: 4Gi}
+  # A runtime class, for GPUs or for a sandbox such as gVisor.
+  runtimeClassName: ""
+  # Groups that may read the data sets, if user 10001 may not.
+  supplementalGroups: []
+  # The Redis of the study's ledger.
+  redis:
+    # The container image.
+    image: redis:8.2.2
+    # Its requests and limits. Redis uses half of the memory limit for blocks and models.
+    resources:
+      requests: {cpu: 20m, memory: 64Mi}
+      limits: {memory: 1Gi}
+
+# NetworkPolicies. They require a network plugin that enforces them.
+networkPolicy:
+  # Whether to create them.
+  enabled: true
+  # The clients of validators, as `from` in a NetworkPolicy; [] means all. They always need a member's certificate.
+  peers: []
+  # The clients of metrics, as `from` in a NetworkPolicy; [] means none.
+  monitoring: []
+  # More rules of `egress` for studies. By default they reach only DNS and the ports in the federation file.
+  extraEgress: []
+
+# A PodMonitor for the Prometheus Operator.
+podMonitor:
+  # Whether to create it.
+  enabled: false
+  # Labels by which your Prometheus selects it.
+  labels: {}

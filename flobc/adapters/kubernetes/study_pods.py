@@ -1,0 +1,234 @@
+"""Runs each study of a site in a pod of its own.
+
+The site's chart renders a template with all that is the same for every study: image, resources, security settings. This
+module adds what belongs to one study: its two folders, its data sets and its port. A pod's name follows from its
+study's, so the API never admits two pods of one study. The site's pod owns them, so Kubernetes deletes them with it.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+import re
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from kubernetes.client.exceptions import ApiException
+
+from flobc.adapters.kubernetes.client import SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
+from flobc.errors import UsageError
+from flobc.ports.sites import SUPERVISOR, Assignment
+
+STUDY = "flobc/study"
+"""The label with a pod's study."""
+CACHE_S = 1.0
+"""How long an answer of the API is reused. A site asks several times a second."""
+BACKOFF_S = 20.0
+"""How long a failed pod stays. This limits the rate of restarts, and leaves time to show the reason."""
+
+_SITE_VOLUME = "site"
+_INPUT = "/study/input"
+_WORK = "/study/work"
+_DATA = "/study/data"
+_CLAIM_PATH = re.compile(r"claim:([a-z0-9][a-z0-9.-]*)(?:/(.*))?")
+_FILE = re.compile(r".*[^/]\.[A-Za-z][A-Za-z0-9]*")
+_STARTING = ("ContainerCreating", "PodInitializing")
+_SLOW_START_S = 120.0
+
+
+@dataclass(frozen=True)
+class SitePod:
+    """The pod in which the site runs. ``root`` is where it mounts the site's claim."""
+
+    namespace: str
+    name: str
+    uid: str
+    root: Path
+
+
+@dataclass(frozen=True)
+class _ClaimPath:
+    """A data set in a claim. ``suffix`` is empty for a folder."""
+
+    claim: str
+    inside: str
+    suffix: str
+
+
+class PodRunner:
+    """The port ``Runner`` on Kubernetes. ``template`` is a Pod whose first container runs the supervisor."""
+
+    def __init__(
+        self, cluster: Cluster, site: SitePod, template: Mapping[str, Any], clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._core = cluster.core
+        self._site = site
+        self._template = template
+        self._clock = clock
+        self._started: dict[str, str | None] = {}
+        self._listed_s = -math.inf
+        self._stopping: set[str] = set()
+        self._states: dict[str, tuple[str, float]] = {}  # by a pod's uid: its phase, and since when it is known
+        self._claims: dict[str, tuple[bool, float]] = {}
+
+    def is_isolating(self) -> bool:
+        """Return True: a study's pod mounts only its own folders and data sets."""
+        return True
+
+    def describe_missing(self, path: str) -> str | None:
+        """Return why the data set with this path cannot be used, or None. Only a study's pod sees the files."""
+        try:
+            claim = self._parse(path).claim
+        except UsageError as error:
+            return str(error)
+        exists, asked_s = self._claims.get(claim, (False, -math.inf))
+        if self._clock() - asked_s >= CACHE_S:
+            exists = self._has_claim(claim)
+            self._claims[claim] = (exists, self._clock())
+        return None if exists else f"the PersistentVolumeClaim {claim} does not exist"
+
+    def list_started(self) -> Mapping[str, str | None]:
+        """Return the studies that have a pod, and why one is stuck. Delete pods that have ended."""
+        if self._clock() - self._listed_s >= CACHE_S:
+            self._refresh()
+        return dict(self._started)
+
+    def start(self, assignment: Assignment) -> None:
+        """Create the study's pod."""
+        pod = self._build_pod(assignment)
+        self._stopping.discard(assignment.name)
+        self._listed_s = -math.inf  # also after an error, because the pod may exist nevertheless
+        with in_our_words(f"create the pod {pod['metadata']['name']}", SITE_RIGHTS):
+            self._core.create_namespaced_pod(self._site.namespace, pod, _request_timeout=TIMEOUT_S)
+
+    def stop(self, name: str) -> None:
+        """Delete the study's pod. It stays listed until its containers have ended."""
+        if name in self._stopping:
+            return
+        pod = self._get_pod_name(name)
+        with in_our_words(f"delete the pod {pod}", SITE_RIGHTS):
+            try:
+                self._core.delete_namespaced_pod(pod, self._site.namespace, _request_timeout=TIMEOUT_S)
+            except ApiException as error:
+                if error.status != 404:
+                    raise
+        self._stopping.add(name)
+
+    def _refresh(self) -> None:
+        selector = ",".join(f"{key}={value}" for key, value in self._template["metadata"]["labels"].items())
+        with in_our_words(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
+            pods = self._core.list_namespaced_pod(
+                self._site.namespace, label_selector=selector, _request_timeout=TIMEOUT_S
+            ).items
+        now_s = self._clock()
+        by_study = {pod.metadata.labels[STUDY]: pod for pod in pods if STUDY in pod.metadata.labels}
+        self._stopping = {name for name, pod in by_study.items() if pod.metadata.deletion_timestamp is not None}
+        self._states = {pod.metadata.uid: self._get_state(pod, now_s) for pod in by_study.values()}
+        self._started = {}
+        for name, pod in by_study.items():
+            phase, since_s = self._states[pod.metadata.uid]
+            self._started[name] = _describe_problem(pod, now_s - since_s)
+            # A pod of an earlier site has that site's template, and the garbage collector may take long to delete it.
+            is_ours = any(owner.uid == self._site.uid for owner in pod.metadata.owner_references or ())
+            if not is_ours or phase == "Succeeded" or (phase == "Failed" and now_s - since_s >= BACKOFF_S):
+                self.stop(name)
+        self._listed_s = now_s
+
+    def _get_state(self, pod: Any, now_s: float) -> tuple[str, float]:
+        known = self._states.get(pod.metadata.uid)
+        return known if known is not None and known[0] == pod.status.phase else (pod.status.phase, now_s)
+
+    def _has_claim(self, name: str) -> bool:
+        with in_our_words(f"read the PersistentVolumeClaim {name}", SITE_RIGHTS):
+            try:
+                self._core.read_namespaced_persistent_volume_claim(
+                    name, self._site.namespace, _request_timeout=TIMEOUT_S
+                )
+            except ApiException as error:
+                if error.status != 404:
+                    raise
+                return False
+        return True
+
+    def _get_pod_name(self, study: str) -> str:
+        return f"{self._template['metadata']['name']}-{study}"
+
+    def _parse(self, path: str) -> _ClaimPath:
+        """Return the parts of a data set's path. **Raises** UsageError."""
+        match = _CLAIM_PATH.fullmatch(path)
+        inside = PurePosixPath(match[2] or "") if match else None
+        if match is None or inside is None or inside.is_absolute() or ".." in inside.parts:
+            raise UsageError(f"the path {path} is not claim:NAME or claim:NAME/PATH")
+        (site,) = (volume for volume in self._template["spec"]["volumes"] if volume["name"] == _SITE_VOLUME)
+        if match[1] == site["persistentVolumeClaim"]["claimName"]:
+            raise UsageError(f"the claim {match[1]} holds the site's own files, which no study may read")
+        return _ClaimPath(match[1], "/".join(inside.parts), inside.suffix if _FILE.fullmatch(match[2] or "") else "")
+
+    def _build_pod(self, assignment: Assignment) -> dict[str, Any]:
+        pod = copy.deepcopy(dict(self._template))
+        owner = {"apiVersion": "v1", "kind": "Pod", "name": self._site.name, "uid": self._site.uid}
+        pod["metadata"] |= {"name": self._get_pod_name(assignment.name), "ownerReferences": [owner]}
+        pod["metadata"]["labels"][STUDY] = assignment.name
+        spec = pod["spec"]
+        supervisor = spec["containers"][0]
+        supervisor["command"] = ["python", "-m", SUPERVISOR, _INPUT, _WORK, _DATA]
+        folder = assignment.folder.relative_to(self._site.root)
+        # Never mount a path below `work`: a study could replace it with a link to the site's own files.
+        for container in (supervisor, *spec["initContainers"]):
+            container["volumeMounts"].append({"name": _SITE_VOLUME, "mountPath": _WORK, "subPath": f"{folder}/work"})
+        supervisor["volumeMounts"].append(_mount_read_only(_SITE_VOLUME, f"{folder}/input", _INPUT))
+        _add_datasets(spec, {name: self._parse(path) for name, path in assignment.datasets.items()})
+        if assignment.port is None:  # Prometheus would report a missing validator as down
+            supervisor["ports"] = [port for port in supervisor["ports"] if port["name"] != "validator"]
+        else:
+            supervisor["ports"].append({"name": f"slot-{assignment.slot}", "containerPort": assignment.port})
+        return pod
+
+
+def _add_datasets(spec: dict[str, Any], datasets: Mapping[str, _ClaimPath]) -> None:
+    # One volume for each claim, because a pod that names a claim twice never starts.
+    claims = sorted({path.claim for path in datasets.values()})
+    for number, claim in enumerate(claims):
+        source = {"claimName": claim, "readOnly": True}
+        spec["volumes"].append({"name": f"data-{number}", "persistentVolumeClaim": source})
+    for name, path in datasets.items():
+        target = f"{_DATA}/{name}"
+        if path.suffix:
+            target += f"/{PurePosixPath(name).name}{path.suffix}"
+        mount = _mount_read_only(f"data-{claims.index(path.claim)}", path.inside, target)
+        spec["containers"][0]["volumeMounts"].append(mount)
+
+
+def _mount_read_only(volume: str, inside: str, target: str) -> dict[str, Any]:
+    return {"name": volume, "mountPath": target, "subPath": inside, "readOnly": True}
+
+
+def _describe_problem(pod: Any, phase_age_s: float) -> str | None:
+    """Return why a pod does not run, or None if it runs, starts or stops as it should."""
+    if pod.metadata.deletion_timestamp is not None and pod.status.phase != "Failed":
+        return None
+    problem = next(_list_problems(pod.status), None)
+    if problem is None and pod.status.phase == "Pending" and phase_age_s >= _SLOW_START_S:
+        # Only events tell a large image from a volume that cannot be mounted.
+        problem = "has not started yet; kubectl describe shows whether it waits for its image or a volume"
+    return problem and f"the pod {pod.metadata.name} {' '.join(problem.split()).rstrip('.')}"
+
+
+def _list_problems(status: Any) -> Iterator[str]:
+    if status.reason:  # such as an eviction
+        yield f"has ended ({status.reason}): {status.message}"
+    for condition in status.conditions or ():
+        if condition.type == "PodScheduled" and condition.status == "False":
+            yield f"cannot be scheduled: {condition.message}"
+    for container in (*(status.container_statuses or ()), *(status.init_container_statuses or ())):
+        waiting = container.state.waiting
+        ended = container.state.terminated
+        if waiting is not None and waiting.reason not in _STARTING:
+            yield f"cannot start {container.name} ({waiting.reason}): {waiting.message}"
+        elif ended is not None and ended.reason == "OOMKilled":
+            yield f"ran out of memory in {container.name} (OOMKilled); raise its limit in the site's Helm values"
+        elif ended is not None and ended.exit_code:
+            yield f"has ended: {container.name} exited with {ended.exit_code}"

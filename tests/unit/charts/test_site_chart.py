@@ -1,0 +1,199 @@
+"""What the chart of a site renders, and which values it refuses."""
+
+import base64
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flobc.ops.site.directory import SiteDirectory, create_site
+from flobc.ops.site.pod import build_parser
+from flobc.studies.documents import encode_document
+from flobc.studies.members import Change, build_card, build_next_version
+from flobc.studies.policy import parse_policy
+from tests.support.chart import CHART, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
+from tests.support.site_chart import SITE_CHART, VALUES, get_study_template, render_site, render_site_files
+from tests.support.studies import CARDS, FEDERATION, KEYS
+
+EVERYTHING: Item = {
+    "kafka": {"password": "secret"},
+    "image": {"registry": "registry.example/team/", "pullSecrets": ["pull"]},
+    "service": {"type": "LoadBalancer", "annotations": {"internal": "true"}},
+    "nodeSelector": {"gpu": "yes"},
+    "tolerations": [{"operator": "Exists"}],
+    "site": {"extraEnv": [{"name": "FLOBC_KAFKA_USER", "value": "s"}]},
+    "studies": {"runtimeClassName": "gvisor", "supplementalGroups": [1000000]},
+    "networkPolicy": {
+        "peers": [{"ipBlock": {"cidr": "10.0.0.0/8"}}],
+        "monitoring": [{"namespaceSelector": {}}],
+        "extraEgress": [{"ports": [{"port": 443}]}],
+    },
+    "podMonitor": {"enabled": True, "labels": {"team": "a"}},
+}
+
+
+def move_south(address: str) -> str:
+    """Return the federation file after south has got a card with another address."""
+    card = build_card(KEYS["south"], "south", CARDS["south"].certificate, address, ["patients"])
+    change = Change(build_next_version(FEDERATION.first, [card], ["south"]), ())
+    return encode_document(replace(FEDERATION, changes=(change,))).decode()
+
+
+def list_ports(items: list[Item]) -> list[tuple[int, str]]:
+    return [(port["port"], port["targetPort"]) for port in find(items, "Service", "south-site")["spec"]["ports"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["default", "everything"])
+def test_every_object_is_valid(values: Item) -> None:
+    validator = pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate")
+    jsonschema = pytest.importorskip("jsonschema", reason="needs jsonschema")
+    assert helm.lint(str(SITE_CHART), VALUES | values, strict=True, kube_version="v1.33.0")["errors"] == []
+    items = render_site(**values)
+    for item in (*items, get_study_template(items)):
+        if item["kind"] == "PodMonitor":
+            crd = yaml.safe_load((ROOT / "tests" / "schemas" / "crd-podmonitors.yaml").read_text())
+            jsonschema.validate(item, crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"])
+        else:
+            validator.validate(item, "1.29", strict=True)
+
+
+def test_the_files_of_a_new_site_are_values_and_reach_its_pod_unchanged(tmp_path: Path) -> None:
+    create_site(tmp_path / "south", "south", "south:7000", {"patients": "claim:patients/2024"}, 3)
+    before = SiteDirectory(tmp_path / "south")
+    items = render_site(**yaml.safe_load(before.policy.read_text()), **json.loads(before.secrets.read_text()))
+    after = SiteDirectory(tmp_path)
+    after.policy.write_text(find(items, "ConfigMap", "south-site")["data"]["site.yaml"])
+    after.secrets.write_bytes(base64.b64decode(find(items, "Secret", "south-site")["data"]["secrets.json"]))
+    assert after.load_policy() == before.load_policy()
+    assert json.loads(after.secrets.read_text()) == json.loads(before.secrets.read_text())
+
+
+def test_every_key_of_a_policy_keeps_its_meaning() -> None:
+    text = """
+    slots: 2
+    environment: {OMP_NUM_THREADS: 1, FLOBC_DEVICE: auto}
+    datasets:
+      patients:
+        path: claim:patients
+        validation: claim:public/patients.csv
+        epsilon: 8
+        delta: 1e-7
+        approve:
+          - {from: [north], code: approved-before, min_sites: 4, min_validators: 3, min_steps: 5, max_epsilon: 0.5}
+          - {from: [], max_rounds: 1000000}
+    """
+    rendered = find(render_site(**yaml.safe_load(text)), "ConfigMap", "south-site")["data"]["site.yaml"]
+    policy = parse_policy("site.yaml", rendered)
+    assert policy == parse_policy("site.yaml", text)
+    schema = json.loads((SITE_CHART / "values.schema.json").read_text())
+    dataset = policy.datasets["patients"]
+    described = [(policy, schema), (dataset, schema["definitions"]["dataset"])]
+    for model, part in (*described, (dataset.approve[0], schema["definitions"]["rule"])):
+        keys = {field.validation_alias or name for name, field in type(model).model_fields.items()}
+        assert keys <= part["properties"].keys()
+
+
+@pytest.mark.parametrize("federation_id", ["1" * 64, "12e" + "0" * 61])
+def test_the_program_gets_an_id_that_looks_like_a_number(federation_id: str) -> None:
+    (container,) = get_pod(render_site(id=federation_id), "south-site")["containers"]
+    given = build_parser().parse_args(container["args"])
+    assert (given.id.hex(), given.release, given.namespace) == (federation_id, "south", "flobc")
+
+
+def test_the_service_has_a_port_for_each_slot_from_the_newest_card() -> None:
+    assert list_ports(render_site()) == [(7000, "slot-0"), (7001, "slot-1")]
+    assert list_ports(render_site(federation=move_south("[::1]:443"))) == [(443, "slot-0"), (444, "slot-1")]
+    assert not list_names(render_site(federation=move_south("")), "Service")
+
+
+def test_a_later_member_states_its_port() -> None:
+    later = {"secrets": VALUES["secrets"] | {"name": "later"}}
+    assert "--set service.port=PORT" in render_site_files(**later)["NOTES.txt"]
+    assert list_ports(render_site(**later, service={"port": 7100})) == [(7100, "slot-0"), (7101, "slot-1")]
+
+
+def test_a_study_s_pod_is_restricted_and_has_nothing_of_the_site_but_its_claim() -> None:
+    items = render_site(**EVERYTHING)
+    study = get_study_template(items)["spec"]
+    assert (study["automountServiceAccountToken"], study["enableServiceLinks"]) == (False, False)
+    assert {key for volume in study["volumes"] for key in volume} == {"name", "emptyDir", "persistentVolumeClaim"}
+    containers = [*study["containers"], *study["initContainers"]]
+    assert all(mount["name"] != "site" for container in containers for mount in container["volumeMounts"])
+    site = get_pod(items, "south-site")
+    assert "patients" not in json.dumps(site["volumes"])
+    assert study["securityContext"]["runAsNonRoot"]
+    assert site["securityContext"]["runAsNonRoot"]
+    restricted = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}
+    assert all(container["securityContext"] == restricted for container in (*containers, *site["containers"]))
+
+
+def test_studies_run_on_the_site_s_node_unless_its_volume_is_shared() -> None:
+    assert "podAffinity" in get_study_template(render_site())["spec"]["affinity"]
+    assert "affinity" not in get_study_template(render_site(storage={"accessMode": "ReadWriteMany"}))["spec"]
+
+
+def test_a_researcher_cannot_decide_and_neither_role_reaches_a_study_or_a_secret() -> None:
+    items = render_site()
+    for role, queue in (("researcher", "proposals"), ("steward", "decisions")):
+        rules = find(items, "Role", f"south-site-{role}")["rules"]
+        assert {rule["resources"][0]: rule.get("resourceNames") or rule["verbs"] for rule in rules} == {
+            "configmaps": [f"south-site-{queue}"],
+            "pods": ["list"],
+            "pods/portforward": ["south-site-0"],
+        }
+        assert find(items, "ConfigMap", f"south-site-{queue}").keys().isdisjoint({"data", "binaryData"})
+
+
+def test_existing_secrets_keep_keys_and_password_out_of_the_release() -> None:
+    items = render_site(secrets={"name": "south"}, existingSecret="keys", kafka={"existingSecret": "kafka"})
+    assert not list_names(items, "Secret")
+    pod = get_pod(items, "south-site")
+    (volume,) = (volume for volume in pod["volumes"] if volume["name"] == "secrets")
+    assert [source["secret"]["name"] for source in volume["projected"]["sources"]] == ["keys", "kafka"]
+    assert get_environment(pod)["FLOBC_KAFKA_PASSWORD_FILE"] == "/secrets/password"
+
+
+def test_a_study_may_connect_only_to_dns_kafka_and_validators() -> None:
+    (rule,) = find(render_site(), "NetworkPolicy", "south-site-study")["spec"]["egress"]
+    assert {(port["port"], port.get("endPort")) for port in rule["ports"]} == {(53, None), (9094, None), (7000, 7031)}
+
+
+def test_two_releases_share_no_object() -> None:
+    south, north = ({(item["kind"], item["metadata"]["name"]) for item in render_site(name)} for name in ("s", "n"))
+    assert south.isdisjoint(north)
+
+
+def test_both_charts_have_the_same_versions_of_flobc_and_redis() -> None:
+    charts = (CHART, SITE_CHART)
+    assert len({yaml.safe_load((chart / "Chart.yaml").read_text())["appVersion"] for chart in charts}) == 1
+    main, site = (yaml.safe_load((chart / "values.yaml").read_text()) for chart in charts)
+    assert site["studies"]["redis"]["image"] == main["redis"]["bundled"]["image"]
+
+
+@pytest.mark.parametrize(
+    ("values", "sentence"),
+    [
+        ({"federation": "oncology.json"}, "--set-file federation=FILE"),
+        ({"federation": ""}, "--set-file federation=FILE"),
+        ({"id": ""}, "--set id=ID"),
+        ({"id": 1.2e61}, "/id"),
+        ({"secrets": {}}, "The site's keys are missing"),
+        ({"existingSecret": "keys"}, "leave out secrets.json"),
+        ({"kafka": {"password": "a", "existingSecret": "b"}}, "use only one"),
+        ({"datasets": {"patients": {"path": "/srv/patients"}}}, "write claim:NAME or claim:NAME/PATH"),
+        ({"datasets": {"patients": {"path": "claim:a", "validation": "claim:b/../c"}}}, "write claim:NAME"),
+        ({"datasets": {"patients": {"path": "claim:south-site/public"}}}, "the site's own files"),
+        ({"datasets": {"patients": {"path": "claim:a", "epsilom": 8}}}, "epsilom"),
+        ({"sandbox": "none"}, "are for sites on a machine"),
+        ({"service": {"port": 7100}}, "remove service.port"),
+        ({"federation": move_south("south:9099")}, "cannot use 9100"),
+        ({"release": "south.example"}, "The release's name"),
+    ],
+)
+def test_invalid_values_are_refused_with_a_sentence(values: dict[str, Any], sentence: str) -> None:
+    with pytest.raises(helm.HelmError) as refused:
+        render_site(**values)
+    assert sentence in str(refused.value)
