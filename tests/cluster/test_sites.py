@@ -223,7 +223,7 @@ def test_a_table_without_code_runs_under_standing_consent(federation: Federation
 
 def test_approved_code_sees_only_its_data_and_resumes_after_its_site_was_deleted(federation: Federation) -> None:
     shutil.copy(TASK, federation.folder / "task.py")
-    approve = ("study", "approve", "code", "--digest", propose(federation, "code", "task.py")[:12])
+    approve = ("study", "approve", "code", "--digest", propose(federation, "code", "task.py"))
     refused = federation.ask("north", "researcher", *approve, check=False)
     assert "You are not allowed to change the ConfigMap north-site-decisions" in refused.stderr
     assert not federation.list_study_pods()
