@@ -78,8 +78,14 @@ def read_query(request: Request) -> str:
 
 
 def search(explorer: Explorer, text: str) -> list[SearchResult]:
-    """Return everything that matches ``query``: a height, or the first digits of a digest, id or key."""
-    results = []
+    """Return everything that matches ``query``: a height, a site, or the first digits of a digest, id or key."""
+    study = explorer.annotations.study
+    members = () if study is None else study.members
+    results = [
+        SearchResult("trainer", item.name, f"/trainers/{item.trainer.hex()}")
+        for item in members
+        if item.name == text.lower()
+    ]
     if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
         results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
     digits = text.lower().removeprefix("0x")
@@ -216,8 +222,13 @@ class Pages:
     def _describe_standings(self, rows: Sequence[Row]) -> dict[str, Any]:
         core = self._explorer.follower.core
         absences = () if core is None else compute_attendance(self._explorer.configuration.params, core).absences
+        small = self._explorer.find_small_shares()
         standings = {
-            row["trainer"]: describe_standing(self._queries.list_recent_outcomes(row["trainer"]), row["probation"])
+            row["trainer"]: describe_standing(
+                self._queries.list_recent_outcomes(row["trainer"]),
+                row["probation"],
+                has_small_share=row["trainer"] in small,
+            )
             for row in rows
         }
         return {"standings": standings, "absences": {item.trainer: item for item in absences}}

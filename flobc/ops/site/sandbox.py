@@ -14,11 +14,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.cache_directory import get_cache
 from flobc.errors import PACKAGES, UsageError
+from flobc.ops.local.launcher import ONE_THREAD
 from flobc.ops.site.directory import SiteDirectory
 from flobc.ops.site.study_folder import NODES, StudyFolder, get_node
 from flobc.ports.sites import SUPERVISOR, Assignment
@@ -61,6 +63,21 @@ def find_sandbox_problem() -> str | None:
     command = ["bwrap", *_ISOLATION, *_mount({Path(path): Path(path) for path in _SYSTEM}, ()), "true"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_S, check=False)
     return f"bubblewrap does not work here ({' '.join(done.stderr.split())})" if done.returncode else None
+
+
+@contextmanager
+def compiling_kernels() -> Iterator[None]:
+    """Context manager: fill this user's cache of kernels while the machine is idle.
+
+    A study starts with a copy of this cache. It cannot add to the original, so each study would compile again.
+    """
+    command = ["nice", "-n", "19", sys.executable, "-P", "-m", "flobc.ops.compile_kernels"]
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(command, stdin=quiet, stdout=quiet, stderr=quiet, env=os.environ | ONE_THREAD) as process:
+        try:
+            yield
+        finally:
+            process.kill()
 
 
 class LocalRunner:
@@ -112,12 +129,9 @@ class LocalRunner:
         if assignment.has_code and not is_sandboxed and policy.sandbox != "none":
             raise UsageError(f"Its code needs a sandbox, but {self.sandbox_problem}.")
         base = _INSIDE if is_sandboxed else folder.root
-        data = {base / "data" / place: source for place, source in self._list_data(assignment)}
-        if is_sandboxed:
-            prefix = self._build_sandbox(folder, data, policy)
-        else:
-            prefix = []
-            _link_data(base / "data", data)
+        prefix = self.build_sandbox(assignment, policy) if is_sandboxed else []
+        if not is_sandboxed:
+            _link_data(base / "data", self._place_data(assignment, base))
         folders = [str(base / name) for name in ("input", "work", "data")]
         command = [*prefix, sys.executable, "-P", "-m", SUPERVISOR, *folders]
         logs = self._directory.logs / assignment.name
@@ -147,12 +161,19 @@ class LocalRunner:
         """Return the real path of an entry in the policy. A relative one starts at the site's directory."""
         return (self._directory.root / Path(path).expanduser()).resolve()
 
-    def _list_data(self, assignment: Assignment) -> Iterator[tuple[Path, Path]]:
+    def _place_data(self, assignment: Assignment, base: Path) -> dict[Path, Path]:
+        """Return the real path of each data set by its place below the study's folder ``base``."""
+        places = {}
         for name, path in assignment.datasets.items():
             source = self._resolve(path)
-            yield Path(name) if source.is_dir() else Path(name, Path(name).name + Path(path).suffix), source
+            place = base / "data" / name
+            places[place if source.is_dir() else place / f"{place.name}{Path(path).suffix}"] = source
+        return places
 
-    def _build_sandbox(self, folder: StudyFolder, data: Mapping[Path, Path], policy: SitePolicy) -> list[str]:
+    def build_sandbox(self, assignment: Assignment, policy: SitePolicy) -> list[str]:
+        """Return the words that make a following command run in the study's sandbox."""
+        folder = StudyFolder(assignment.folder)
+        data = self._place_data(assignment, _INSIDE)
         shared = [*map(Path, _SYSTEM), *_list_python(), self._redis, *map(self._resolve, policy.readable)]
         if (libraries := self._redis.resolve().parents[1] / "lib").is_dir():  # as in an environment of conda
             shared.append(libraries)
@@ -211,6 +232,7 @@ def _build_environment(work: Path, kernels: Path) -> dict[str, str]:
         "XDG_DATA_DIRS": f"{kernels}:/usr/local/share:/usr/share",
         "PYTHONPATH": os.pathsep.join(dict.fromkeys(map(str, folders))),
         "PYTHONDONTWRITEBYTECODE": "1",
+        **ONE_THREAD,
     }
 
 

@@ -15,14 +15,14 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
-from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
-from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.offchain_metadata import Annotations
 from flobc.errors import FlobcError, LogLostError
 from flobc.federation.data_shards import find_nonfinite_training_value
 from flobc.node.batched_training import BatchedTraining
@@ -42,6 +42,7 @@ from flobc.ports.topics import Topic
 from flobc.process_memory import keep_freed_models
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, Presence, Status, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
@@ -55,6 +56,7 @@ from flobc.runtime.participation_monitor import (
     ShareReview,
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
+from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.task_api.task import Vector
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
 from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, open_storage, recall_headers
@@ -81,10 +83,11 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
 
     **Raises** FlobcError after an error that a retry cannot fix.
     """
-    genesis = load_genesis_file(settings.genesis)
+    chain = load_chain(settings)
+    genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
     indices = settings.list_indices()
-    identities = [load_key_file(settings.get_key_path(index)) for index in indices]
+    identities = [chain.load_key("trainer", settings.get_key_path(index)) for index in indices]
     joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
     task, shards = load_task(genesis, settings, len(indices))
     keep_freed_models(4 * genesis.model.size)
@@ -108,14 +111,15 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             return
         engine = build_engine(task, genesis, models)
         host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
-        host.stop_height = StopHeight(loop.metrics, settings.rounds)
+        host.stop_height = StopHeight(loop.metrics, chain.limit_rounds(settings.rounds))
+        host.chain = chain
         host.min_interval_ms = settings.min_interval_ms
         assignment = settings.get_shard_assignment()
         host.health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
-        names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
+        own = name_trainers(chain, identities, indices)
         host.review = ShareReview(
-            build_light_client(genesis, ledger), names, ledger.get_block, loop.scheduler, loop.metrics
+            build_light_client(genesis, ledger), own, ledger.get_block, loop.scheduler, loop.metrics
         )
         host.get_block = ledger.get_block
         models.on_fetch = host.on_fetch
@@ -131,6 +135,13 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             host.stop()
             ledger.close()  # otherwise the follower would wait for the next block
             follower.stop(THREAD_STOP_S)
+
+
+def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:
+    """Return the chain's annotations with only the names of this process's trainers."""
+    keys = (identity.public_key for identity in identities)
+    names = {key: chain.name_node("trainer", key, index) for key, index in zip(keys, indices, strict=True)}
+    return replace(chain.annotations, names=names)
 
 
 def follow_models(updater: ModelUpdater, follower: LightFollower, loop: EventLoop) -> FetchedModels:
@@ -157,6 +168,7 @@ class TrainerHost:
         self.loop = loop
         self.joint = joint
         self.sender = UpdateSender(updates, loop.scheduler, loop.fail)
+        self.chain = ServiceChain(follower.state.genesis)
         self.stop_height = StopHeight(loop.metrics)
         self.min_interval_ms = 0
         self.health_issues = HealthIssues(loop.metrics)
@@ -300,6 +312,8 @@ class TrainerHost:
         height = self.follower.state.height
         if self.stop_height.is_reached(height) or not self._enter_round(height):
             return
+        if not self.chain.allows_work(self.follower.state, self.loop.fail):
+            return
         for service in self._services:
             if not self._has_started:  # an earlier process may have left in this round, which no block shows yet
                 service.announce(Status.PRESENT)
@@ -342,7 +356,12 @@ class TrainerService:
             starting=self.trace_training,
         )
         self._participation = Participation(
-            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_nonfinite_value, host.get_block
+            host.chain.name_node("trainer", self.key, member.index),
+            self.key,
+            host.health_issues,
+            self._loop.scheduler,
+            partial(host.find_nonfinite_value, member.index),
+            host.get_block,
         )
         for payload in spooled:
             self._send(payload)
