@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import base64
 import http.client
-import io
+import itertools
 import math
-import os
-import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -19,7 +17,6 @@ from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import BinaryIO
 from urllib.parse import quote, unquote
 
 from kubernetes.client.exceptions import ApiException
@@ -30,7 +27,11 @@ from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.ports.sites import Queue, SiteClient
 
 FILES_PORT = 8090
-_PIECE_BYTES = 1 << 16
+PIECE_BYTES = 1 << 20
+"""Large files are requested in pieces. The Kubernetes library's port-forward has no backpressure: it appends all that
+arrives to one buffer, in quadratic time, and a single response of 100 MB stalled."""
+_MAX_WHOLE_BYTES = 1 << 26
+"""A larger file is served only in pieces, so that no request can exhaust the site's memory."""
 
 
 class ConfigMapInbox:
@@ -90,15 +91,14 @@ class _ReleaseClient:
         self._release = release
 
     def read(self, name: str) -> bytes | None:
-        content = io.BytesIO()
-        return content.getvalue() if self._download(name, content) else None
+        with self._connect() as connection:  # in one request, because the site may replace the file at any time
+            return self._get(connection, f"/{quote(name)}")
 
     def copy(self, name: str, out: Path) -> None:
         partial = out.with_name(f".{out.name}.partial")
         try:
             with partial.open("wb") as file:
-                if not self._download(name, file):
-                    raise NotFoundError(f"The site of release {self._release} has no file {name}.")
+                file.writelines(self._read_pieces(name))
             partial.replace(out)
         except OSError as error:
             raise UsageError(f"Cannot write {out} ({error.strerror}); choose another place.") from error
@@ -111,31 +111,29 @@ class _ReleaseClient:
     def retract(self, queue: Queue, name: str) -> None:
         self._inbox.remove(queue, name)
 
-    def _download(self, name: str, out: BinaryIO) -> bool:
-        """Write a file to ``out``, and return whether it exists."""
-        with closing(http.client.HTTPConnection(self._address, timeout=2 * TIMEOUT_S)) as connection:
-            with self._explaining_loss():
-                connection.request("GET", f"/{quote(name)}")
-                response = connection.getresponse()
-            if response.status != HTTPStatus.OK:
-                return False
-            missing_bytes = int(response.headers["Content-Length"])
-            while missing_bytes:
-                with self._explaining_loss():
-                    if not (piece := response.read(_PIECE_BYTES)):
-                        raise http.client.IncompleteRead(piece)
-                out.write(piece)
-                missing_bytes -= len(piece)
-        return True
+    def _read_pieces(self, name: str) -> Iterator[bytes]:
+        with self._connect() as connection:
+            for number in itertools.count():
+                piece = self._get(connection, f"/{quote(name)}?piece={number}")
+                if piece is None:
+                    raise NotFoundError(f"The site of release {self._release} has no file {name}.")
+                yield piece
+                if len(piece) < PIECE_BYTES:
+                    return
 
-    @contextmanager
-    def _explaining_loss(self) -> Iterator[None]:
+    def _connect(self) -> closing[http.client.HTTPConnection]:
+        return closing(http.client.HTTPConnection(self._address, timeout=4 * TIMEOUT_S))
+
+    def _get(self, connection: http.client.HTTPConnection, target: str) -> bytes | None:
         try:
-            yield
+            connection.request("GET", target)
+            response = connection.getresponse()
+            content = response.read()
         except (OSError, http.client.HTTPException) as error:
             raise TransientError(
                 f"The pod {self._release}-site-0 does not answer; is it ready, and may you forward its ports?", RETRY_S
             ) from error
+        return content if response.status == HTTPStatus.OK else None
 
 
 @contextmanager
@@ -153,14 +151,16 @@ def serving_files(folder: Path, port: int = FILES_PORT) -> Iterator[int]:
         # The client closes the connection. If the server did, a port-forward could drop the last bytes.
         protocol_version = "HTTP/1.1"
         timeout = 10 * TIMEOUT_S
+        disable_nagle_algorithm = True
 
         def do_GET(self) -> None:
-            file = _open_below(folder, unquote(self.path).lstrip("/"))
-            with file or io.BytesIO() as content, suppress(ConnectionError):
-                self.send_response(HTTPStatus.OK if file else HTTPStatus.NOT_FOUND)
-                self.send_header("Content-Length", str(os.fstat(file.fileno()).st_size if file else 0))
+            name, _, piece = self.path.partition("?piece=")
+            content = _read_below(folder, unquote(name).lstrip("/"), piece)
+            with suppress(ConnectionError):
+                self.send_response(HTTPStatus.NOT_FOUND if content is None else HTTPStatus.OK)
+                self.send_header("Content-Length", str(len(content or b"")))
                 self.end_headers()
-                shutil.copyfileobj(content, self.wfile)
+                self.wfile.write(content or b"")
 
         def log_message(self, *arguments: object) -> None:
             """Log nothing, because commands poll."""
@@ -173,10 +173,16 @@ def serving_files(folder: Path, port: int = FILES_PORT) -> Iterator[int]:
             server.shutdown()
 
 
-def _open_below(folder: Path, name: str) -> BinaryIO | None:
-    """Open a regular file, unless its name or a link leads out of the folder."""
+def _read_below(folder: Path, name: str, piece: str) -> bytes | None:
+    """Return a regular file, or the piece with this number. Return None if its name or a link leaves the folder."""
     try:
         path = (folder / name).resolve(strict=True)
-        return path.open("rb") if path.is_relative_to(folder.resolve()) and path.is_file() else None
-    except (OSError, ValueError, RuntimeError):  # missing, a null character, or a loop of links
+        if not (path.is_relative_to(folder.resolve()) and path.is_file()):
+            return None
+        with path.open("rb") as file:
+            if not piece and path.stat().st_size > _MAX_WHOLE_BYTES:
+                return None
+            file.seek(int(piece or 0) * PIECE_BYTES)
+            return file.read(PIECE_BYTES if piece else -1)
+    except (OSError, ValueError, RuntimeError):  # missing, a null character or no number, or a loop of links
         return None

@@ -174,7 +174,7 @@ class PodRunner:
         pod["metadata"]["labels"][STUDY] = assignment.name
         spec = pod["spec"]
         supervisor = spec["containers"][0]
-        supervisor["command"] = ["python", "-m", SUPERVISOR, _INPUT, _WORK, _DATA]
+        supervisor["command"] = ["python", "-P", "-m", SUPERVISOR, _INPUT, _WORK, _DATA]
         folder = assignment.folder.relative_to(self._site.root)
         # Never mount a path below `work`: a study could replace it with a link to the site's own files.
         for container in (supervisor, *spec["initContainers"]):

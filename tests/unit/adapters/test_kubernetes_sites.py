@@ -1,5 +1,6 @@
 """A site's runner, inbox and client, with the real Kubernetes client, the chart's template and a small API."""
 
+import random
 import socket
 import threading
 from collections.abc import Iterator
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 
 from flobc.adapters.kubernetes import Cluster, connect
-from flobc.adapters.kubernetes.sites import FILES_PORT, ConfigMapInbox, open_site_client, serving_files
+from flobc.adapters.kubernetes.sites import FILES_PORT, PIECE_BYTES, ConfigMapInbox, open_site_client, serving_files
 from flobc.adapters.kubernetes.study_pods import BACKOFF_S, CACHE_S, PodRunner, SitePod
 from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.ports.sites import QUEUES, Assignment, SiteClient
@@ -199,8 +200,9 @@ def test_a_full_queue_says_so(client: SiteClient) -> None:
         client.submit("proposals", "b", bytes(100_000))
 
 
-def test_a_command_reads_the_public_files(client: SiteClient, tmp_path: Path) -> None:
-    model = bytes(range(256)) * 4000
+@pytest.mark.parametrize("size_bytes", [0, PIECE_BYTES, 2 * PIECE_BYTES + 1])
+def test_a_command_reads_the_public_files(client: SiteClient, tmp_path: Path, size_bytes: int) -> None:
+    model = random.Random(0).randbytes(size_bytes)
     (tmp_path / "public" / "results" / "a model?").write_bytes(model)
     (tmp_path / "public" / "empty").touch()
     assert (client.read("empty"), client.read("overview.json"), client.read("results")) == (b"", None, None)
