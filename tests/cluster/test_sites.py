@@ -260,7 +260,6 @@ def test_approved_code_sees_only_its_data_and_resumes_after_its_site_was_deleted
 
 
 def test_a_command_copies_a_large_file(federation: Federation) -> None:
-    """As one response, it stalls in the port-forward."""
     federation.run_at("west", "sh", "-c", "head -c 100000001 /dev/urandom >/site/public/large")
     cluster = connect(str(federation.folder / "west-researcher.kubeconfig"))
     start_s = time.monotonic()

@@ -29,7 +29,7 @@ from flobc.ports.sites import Queue, SiteClient
 FILES_PORT = 8090
 PIECE_BYTES = 1 << 20
 """Large files are requested in pieces. The Kubernetes library's port-forward has no backpressure: it appends all that
-arrives to one buffer, in quadratic time, and a single response of 100 MB stalled."""
+arrives to one buffer."""
 _MAX_WHOLE_BYTES = 1 << 26
 """A larger file is served only in pieces, so that no request can exhaust the site's memory."""
 
