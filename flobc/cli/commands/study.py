@@ -303,10 +303,9 @@ def decline(name: str, reason: str, location: SiteLocation, console: Console) ->
                 {"name": name, "is_queued": True}, "The site does not run. It declines first when it starts."
             )
             return
+        revoked = " Its steward's approval is revoked." if view.is_reviewed else ""
         view = find_study(ask_site(client, Decline(view.digest, reason)), name)
-    console.answer(
-        view.model_dump(mode="json"), f"{overview.name} does no more work for {name}, and its code is not approved."
-    )
+    console.answer(view.model_dump(mode="json"), f"{overview.name} takes no further part in {name}.{revoked}")
 
 
 @study.command(example='study cancel relapse --reason "The label is wrong" --dir north')
