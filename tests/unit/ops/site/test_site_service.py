@@ -267,7 +267,7 @@ def test_a_site_that_lost_its_state_waits_for_its_steward(budgeted):
 def test_a_site_with_a_fault_says_so_and_consents_only_after_its_repair(standing, fault):
     site = standing["south"]
     if fault == "policy":
-        site.set_policy("aprove: []")
+        site.set_policy("consent: []")
     else:
         site.runner.missing.add("/patients")
     digest = standing.propose()
