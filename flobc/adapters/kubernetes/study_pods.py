@@ -231,4 +231,4 @@ def _list_problems(status: Any) -> Iterator[str]:
         elif ended is not None and ended.reason == "OOMKilled":
             yield f"ran out of memory in {container.name} (OOMKilled); raise its limit in the site's Helm values"
         elif ended is not None and ended.exit_code:
-            yield f"has ended: {container.name} exited with {ended.exit_code}"
+            yield f"has failed: {container.name} exited with {ended.exit_code}"
