@@ -76,10 +76,12 @@ class StudyNodes:
             if item.proof and item.study not in started:
                 StudyFolder(self._directory.studies / item.name).create()
 
-    def get_progress(self, name: str) -> Progress | None:
+    def get_progress(self, name: str, study: bytes) -> Progress | None:
         """Return what is known about the nodes of a study that has run in this process, or None."""
         run = self._runs.get(name)
-        return None if run is None else run.progress.model_copy(update={"failure": run.failure})
+        if run is None or run.study.proposed.id != study:
+            return None
+        return run.progress.model_copy(update={"failure": run.failure})
 
     def step(self, state: SiteState, policy: SitePolicy, board: Board | None, now_s: int) -> None:
         """Start and stop nodes, and store what has become of each study. **Raises** FlobcError if the runner fails."""

@@ -273,7 +273,8 @@ class SiteService:
         inputs = (site.policy, state, board)
         if inputs != self._views[0]:
             pending = (item.study for item in state.participations if item.proof is None and item.end is None)
-            self._views = (inputs, describe_studies(site, state, known, map(self._load_proposal, pending)))
+            views = describe_studies(site, state, known, map(self._load_proposal, pending))
+            self._views = (inputs, list(map(self._add_files, views)))
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
         return Overview(
             name=self._keys.name,
@@ -284,20 +285,24 @@ class SiteService:
             slots=site.policy.slots,
             obstacle=find_obstacle(site, state, known),
             datasets=describe_datasets(site, state),
-            studies=tuple(map(self._add_nodes, self._views[1])),
+            studies=tuple(map(self._add_progress, self._views[1])),
             changes=describe_changes(known),
             ignored={str(defect): count for defect, count in known.ignored.items()},
             answers=self._answers,
             problems=(*self._list_problems(known, now_s), *self._problems, *self._nodes.problems),
         )
 
-    def _add_nodes(self, view: StudyView) -> StudyView:
+    def _add_files(self, view: StudyView) -> StudyView:
         item = self._state.find(view.digest)
-        if item is None or item.proof is None:
+        if item is None or not item.finished_s:
             return view
         folder = self._directory.public / RESULTS / view.name
         files = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file())
-        return view.model_copy(update={"progress": self._nodes.get_progress(view.name), "files": tuple(files)})
+        return view.model_copy(update={"files": tuple(files)})
+
+    def _add_progress(self, view: StudyView) -> StudyView:
+        progress = self._nodes.get_progress(view.name, view.digest)
+        return view if progress is None else view.model_copy(update={"progress": progress})
 
     def _list_problems(self, board: Board, now_s: int) -> Iterator[str]:
         version = self._state.federation.newest
