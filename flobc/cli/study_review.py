@@ -14,14 +14,12 @@ from datetime import UTC, datetime
 from typing import Any
 
 from flobc.cli.output import show_text
-from flobc.config.parameters import PARAMETERS, TRAINING
-from flobc.config.resolved_settings import ResolvedSettings
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import UsageError
 from flobc.federation.genesis_builder import FEWEST_HIDING
-from flobc.federation.settings import describe_params, describe_settings
+from flobc.federation.settings import describe_params, describe_training
 from flobc.ops.site.overview import DatasetView, Overview, StudyView
 from flobc.protocol.genesis import get_fault_tolerance
 from flobc.protocol.params import PICO
@@ -157,11 +155,8 @@ def _list_sources(proposal: Proposal) -> dict[str, str]:
     return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
 
 
-def _list_training(proposal: Proposal) -> dict[str, object]:
-    """Return the training settings that have an effect under the study's rules."""
-    genesis = proposal.genesis
-    rows = describe_settings(ResolvedSettings(params=genesis.params, training=decode_train_settings(genesis.training)))
-    return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].group == TRAINING}
+def _list_training(proposal: Proposal) -> dict[str, str]:
+    return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:

@@ -541,3 +541,9 @@ def describe_params(params: ChainParams) -> dict[str, str]:
     """Return the value of each param that a chain reads, by parameter."""
     rows = describe_settings(ResolvedSettings(params=params), "system")
     return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].is_of_chain}
+
+
+def describe_training(params: ChainParams, training: TrainSettings) -> dict[str, str]:
+    """Return the value of each training setting that has an effect under these params, by parameter."""
+    rows = describe_settings(ResolvedSettings(params=params, training=training), "system")
+    return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].group == TRAINING}

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from flobc.adapters.filesystem.site_requests import SiteFiles
+from flobc.adapters.prometheus import Metrics
 from flobc.ops.site.board_link import BoardLink
 from flobc.ops.site.directory import SiteDirectory, create_site
 from flobc.ops.site.overview import Overview
@@ -68,7 +69,10 @@ class MemorySite:
         self.runner.running.clear()
         self.link = BoardLink(lambda: self._sites.broker.open("board"), self._sites.federation)
         ports = (self.link, self.runner, self.files)
-        self.service = SiteService(self.directory, self._sites.federation, KafkaAccess(kafka="kafka:9092"), ports)
+        self.metrics = Metrics()
+        self.service = SiteService(
+            self.directory, self._sites.federation, KafkaAccess(kafka="kafka:9092"), ports, self.metrics
+        )
         self.link.start()
 
     def stop(self):

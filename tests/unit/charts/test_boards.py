@@ -19,6 +19,10 @@ from tests.support.metric_names import find_names, find_unknown_names
 from tests.support.prometheus import run_promtool
 
 ELSEWHERE = {
+    **dict.fromkeys(
+        ("flobc_site_studies", "flobc_site_problems", "flobc_site_ignored_records", "flobc_site_epsilon"),
+        "a site's own; the boards show one chain, and no release of this chart has a site",
+    ),
     "flobc_min_interval_seconds": "a load test reads it",
     "flobc_build_info": "the boards' variables ask for it",
     "flobc_trigger_effect_ratio": "it is for one validator's operator, and all members may see the boards",

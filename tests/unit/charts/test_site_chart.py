@@ -82,7 +82,7 @@ def test_every_key_of_a_policy_keeps_its_meaning() -> None:
         epsilon: 8
         delta: 1e-7
         approve:
-          - {from: [north], code: approved-before, min_sites: 4, min_validators: 3, min_steps: 5, max_epsilon: 0.5}
+          - {from: [north], code: approved-before, min_sites: 4, min_validators: 3, min_examples: 5, max_epsilon: 0.5}
           - {from: [], max_rounds: 1000000}
     """
     rendered = find(render_site(**yaml.safe_load(text)), "ConfigMap", "south-site")["data"]["site.yaml"]

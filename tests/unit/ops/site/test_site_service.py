@@ -22,6 +22,7 @@ from flobc.studies.members import build_next_version
 from flobc.studies.records import Status, sign_record
 from flobc.studies.site import SERVE_S
 from tests.support.memory_sites import STANDING, memory_sites
+from tests.support.scraping import add_up, scrape
 from tests.support.studies import CODE, NAMES
 
 NOISE = 5_000_000
@@ -289,6 +290,20 @@ def test_a_study_ends_when_the_policy_no_longer_allows_it(standing, policy):
     standing.settle()
     assert "south" not in list_running(standing)
     assert "no longer offers" in standing["north"].get_answer(site="south")
+
+
+def test_metrics_say_what_waits_what_is_spent_and_what_is_wrong(budgeted):
+    site = budgeted["south"]
+    budgeted.propose(noise=NOISE)
+    site.runner.missing.add("/public")
+    budgeted.propose("next", noise=10 * NOISE)
+    budgeted.broker.open("board").append(b"", b"garbage")
+    budgeted.settle()
+    samples = scrape(site.metrics)
+    assert [add_up(samples, "flobc_site_studies", state=state) for state in ("running", "waiting")] == [1, 1]
+    assert add_up(samples, "flobc_site_epsilon", dataset="patients") == pytest.approx(compute_epsilon(10, 5.0, 1e-5))
+    assert add_up(samples, "flobc_site_ignored_records", defect="malformed") == 1
+    assert add_up(samples, "flobc_site_problems") == len(site.overview.problems) == 1
 
 
 def test_a_site_without_a_sandbox_declines_code(asking):
