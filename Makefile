@@ -59,9 +59,9 @@ $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
 	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/frameworks/test_flower.py $(ARGS)
 
-soak: $(READY) ## hurt a whole system again and again, and try every model of the zoo: about two hours
+soak: $(READY) ## hurt a whole system again and again, and try the long tutorials and the zoo: about two hours
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt
-	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=10800 -m soak tests/integration tests/property tests/zoo $(ARGS)
+	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=10800 -m soak tests/e2e tests/integration tests/property tests/zoo $(ARGS)
 
 e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/images.md)
 	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=1800 -m cluster tests/cluster $(ARGS)

@@ -51,6 +51,7 @@ def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
     assert min(risks["yes"]) > sorted(risks["no"])[len(risks["no"]) // 2]
 
 
+@pytest.mark.soak  # up to ten minutes of fine-tuning; test_pretrained.py takes the same path with little data
 def test_a_table_of_texts_becomes_a_pipeline(tmp_path):
     outcomes = follow(list_commands("texts"), tmp_path)
     assert read_metric(find_outcome(outcomes, "flobc run"), "accuracy") > 0.85
@@ -58,6 +59,7 @@ def test_a_table_of_texts_becomes_a_pipeline(tmp_path):
     assert [answer["label"] for answer in answers] == ["games", "science"]
 
 
+@pytest.mark.soak  # up to ten minutes of fine-tuning; test_pretrained.py takes the same path with little data
 def test_a_folder_of_images_becomes_a_classifier(tmp_path):
     faulthandler.cancel_dump_traceback_later()  # after five minutes, pytest would report the training as a hang
     outcomes = follow(shorten("images", 3, 60), tmp_path)
