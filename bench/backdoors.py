@@ -15,7 +15,7 @@ import numpy as np
 
 from flobc import RunResult, Vector, run
 from flobc.attacks.poisoning import Backdoor
-from flobc.federation.data_shards import build_shards
+from flobc.preparation.data_shards import build_shards
 from flobc_benchmarks import rotated, small
 
 WHITE = 2.23

@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from flobc.adapters.prometheus import Metrics
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.settings import resolve
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.system import create_system
+from flobc.preparation.resolve import resolve
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import LedgerSettings, TrainerSettings, ValidatorSettings
 from flobc_ledger.service import run_ledger

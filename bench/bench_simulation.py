@@ -15,7 +15,7 @@ import time
 
 from bench.virtual_trainers import BATCH_SIZE, EPOCHS, PARTITION, ROUNDS, TASK, TRAINERS
 from flobc.chain.round_observers import Observer, RoundReport
-from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import run_simulation
 

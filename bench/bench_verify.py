@@ -25,9 +25,9 @@ from flobc.chain import model_replay
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.directory import DirectoryReader
 from flobc.chain.verification import verify_chain
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
-from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.protocol import identity
 from flobc.protocol.consensus import state_machine
 

@@ -20,11 +20,11 @@ from scipy.stats import spearmanr
 
 from flobc import RunSettings, run
 from flobc.chain.model_replay import ModelReplay
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.data_shards import build_shards
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.codecs.chunking import decode_update
+from flobc.preparation.data_shards import build_shards
 from flobc.protocol.blocks import FACTOR_ONE, Block
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.machine_info import describe_machine

@@ -20,7 +20,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 from flobc.data.task_uri import parse_data_name
-from flobc.federation.data_shards import find_source
+from flobc.preparation.data_shards import find_source
 from flobc.task_api.task import Examples
 from flobc.tasks.own_data import DataTask, build_module
 from flobc.tasks.pretrained import PretrainedModel

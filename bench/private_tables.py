@@ -25,7 +25,7 @@ from examples.tutorial_data import write_table
 from flobc import run
 from flobc.data.loader import DataOptions, load_own
 from flobc.data.task_uri import TaskUri
-from flobc.federation.data_shards import find_source
+from flobc.preparation.data_shards import find_source
 from flobc.tasks import get_task
 
 PUBLIC_SHARE = 1 / 6

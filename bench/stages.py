@@ -11,7 +11,7 @@ from datetime import datetime
 from pathlib import Path
 
 from flobc.chain.local_system_directory import get_process, load_plan
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.quorum import get_quorum
 
 LOGGER = "flobc.ports.telemetry"
 

@@ -19,7 +19,7 @@ from pathlib import Path
 import psutil
 
 from bench.processes import MARK, list_marked, marking
-from flobc.cache_directory import get_cache
+from flobc.host.cache_directory import get_cache
 
 BLOCKS = 4
 OPTIONS = ("--task", "digits", "--trainers", "6", "--validators", "4", "--rounds", str(BLOCKS))

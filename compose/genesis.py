@@ -11,8 +11,8 @@ from pathlib import Path
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.errors import FlobcError
-from flobc.federation.genesis_builder import build_genesis
-from flobc.federation.settings import fit_to_model, resolve, set_members
+from flobc.preparation.genesis_builder import build_genesis
+from flobc.preparation.resolve import fit_to_model, resolve, set_members
 from flobc.protocol.genesis import validate_genesis
 
 VALIDATORS = 4

@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from flobc.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
     from flobc.attacks.search_space import SearchRange
     from flobc.chain.verification import VerifyReport
-    from flobc.config.run_settings import RunSettings
+    from flobc.config.request import RunSettings
     from flobc.data.partitioning import split_three_ways
     from flobc.data.party_files import read_examples
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError
     from flobc.experiments.attack_search.search import AttackSearchResult, search_attacks
+    from flobc.experiments.rule_check import RuleCheck, check_rule
     from flobc.frameworks.pytorch.dataset_adapters import collect_examples
     from flobc.frameworks.pytorch.objectives import Objective
     from flobc.frameworks.pytorch.personalized_task import PersonalizedTask
     from flobc.frameworks.pytorch.running_statistics import freeze_statistics
     from flobc.frameworks.pytorch.task import TorchTask
-    from flobc.ops.rule_check import RuleCheck, check_rule
     from flobc.privacy.secret_seed import get_public_seed
     from flobc.protocol.chain_metric import ChainMetric
     from flobc.protocol.sync_schemes import RoundView

@@ -12,22 +12,22 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc import plugins
 from flobc.chain.locations import open_segments
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
 from flobc.config.parameters import read_values, spell
-from flobc.config.run_settings import RunSettings
+from flobc.config.request import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras
-from flobc.federation.settings import resolve
+from flobc.preparation.resolve import resolve
 from flobc.simulation.run_result import Callback, RunResult
 from flobc.simulation.runner import run_federation
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
 from flobc.simulation.simulate import SimulationResult, run_simulation
 from flobc.task_api.task import Task
+from flobc.user_code import plugins
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings

@@ -26,7 +26,7 @@ MAX_QUOTED = 200
 """An error quotes at most this many characters of received data, because errors are written to logs."""
 
 
-PACKAGES = ("flobc", "flobc_explorer", "flobc_ledger", "flobc_trainer", "flobc_validator")
+PACKAGES = ("flobc", "flobc_explorer", "flobc_ledger", "flobc_site", "flobc_trainer", "flobc_validator")
 """The top-level packages of the project: the library and the services."""
 _LIBRARIES = (__file__.removesuffix("errors.py"), sysconfig.get_path("stdlib"), "<")
 """Files whose names begin with one of these are not a user's own code. "<" stands for names such as ``<string>``."""

@@ -140,10 +140,11 @@ COPY services/ledger/flobc_ledger /app/flobc_ledger
 COPY services/explorer/flobc_explorer /app/flobc_explorer
 COPY services/validator/flobc_validator /app/flobc_validator
 COPY services/trainer/flobc_trainer /app/flobc_trainer
+COPY services/site/flobc_site /app/flobc_site
 ARG VERSION=0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="flobc-site" \
       org.opencontainers.image.description="Answers a federation's proposals, and runs the studies it consents to." \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
-ENTRYPOINT ["python", "-m", "flobc.ops.site.pod"]
+ENTRYPOINT ["python", "-m", "flobc_site.pod"]

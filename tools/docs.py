@@ -11,8 +11,8 @@ import sys
 from collections.abc import Iterable, Mapping
 
 from flobc.config.parameters import PARAMETERS, Given, Parameter
-from flobc.federation.presets import PRESETS
-from flobc.federation.settings import list_preset_values
+from flobc.preparation.presets import PRESETS
+from flobc.preparation.resolve import list_preset_values
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
 from flobc.protocol.parameter_fields import Condition
 from tools import sizing

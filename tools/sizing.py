@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 from flobc.adapters.kafka.admin import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
-from flobc.federation.settings import COMPRESS_FROM, choose_codec
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.server_optimizers import MOMENTS
-from flobc.protocol.genesis import get_quorum
+from flobc.preparation.resolve import COMPRESS_FROM, choose_codec
 from flobc.protocol.params import ChainParams
+from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
 from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync_schemes import SyncParams

@@ -10,7 +10,7 @@ import numpy as np
 import torch
 
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.data.csv_tables import join_tables
 from flobc.data.image_folder import list_folder
 from flobc.data.loader import divide, list_files

@@ -23,8 +23,8 @@ from bench.wide_area.network import HUB, Link, Network, open_network
 from bench.wide_area.system import FOLDER, ROOT, Chain, open_system
 from bench.wide_area.tasks import fashion_training as training
 from flobc.data.mnist_files import read_idx_bytes, require_image_set
-from flobc.federation.data_shards import LazyShards
 from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import LazyShards
 from flobc.task_api.task import Examples
 
 TRAINERS = 10

@@ -11,7 +11,7 @@ notes:
     nothing and all validators are honest. The other seven trainers keep their shards.
   - >
     Attacks with a factor are run with several factors. The tables show the factor that does the most harm in the mean over the
-    seeds. Other factors, and attacks that adapt to the rules, may do more harm; flobc ops search-attacks looks for them.
+    seeds. Other factors, and attacks that adapt to the rules, may do more harm; flobc search-attacks looks for them.
   - >
     The colluding validator gives the attackers the best score and the honest trainers the worst, and never asks for the
     backstop. Skewed validators have three

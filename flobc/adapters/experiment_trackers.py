@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from flobc.errors import UsageError
-from flobc.text_formatting import build_table
+from flobc.text.formatting import build_table
 
 Facts = Mapping[str, Any]
 

@@ -12,9 +12,9 @@ import numpy as np
 from flobc.attacks.omniscient import disguise
 from flobc.attacks.poisoning import AttackerKnowledge, OmniscientAttack
 from flobc.attacks.search_space import SearchRange, SearchSpace
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.task_api.task import Examples, Vector
+from flobc.text.did_you_mean import suggest
 
 _SAMPLE = 1024
 """Attackers compute a gradient on at most so many examples: enough to match a validator, and cheaper than a round."""

@@ -14,12 +14,12 @@ from typing import ClassVar
 
 from flobc.attacks.search_space import SearchRange, SearchSpace
 from flobc.config.attack_notation import AttackSpec, choose_attackers
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.genesis_builder import Federation
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.node.chain_followers import Appender
 from flobc.node.scorer import Scorer
 from flobc.node.seeds import derive_bits
 from flobc.ports.scheduler import Scheduler
+from flobc.preparation.genesis_builder import Federation
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.genesis import SCORE_ONE

@@ -12,11 +12,11 @@ from flobc.attacks.adaptive import Adaptive
 from flobc.attacks.poisoning import Attack, AttackerKnowledge, Backdoor, LabelFlip, OmniscientAttack, with_claim
 from flobc.data.task_uri import list_classes
 from flobc.errors import FlobcError, PayloadFault, UsageError, describe_origin
-from flobc.federation.data_shards import Shards
 from flobc.node.local_update import TrainedUpdate, Training, make_update
 from flobc.node.seeds import derive_seed
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes
+from flobc.preparation.data_shards import Shards
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.duty_types import Train

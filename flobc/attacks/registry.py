@@ -26,9 +26,16 @@ from flobc.attacks.poisoning import (
     with_claim,
 )
 from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
-from flobc.plugins import ATTACK_GROUP, find_source, load_plugin, read_arguments, require_code, split_arguments
+from flobc.user_code.plugins import (
+    ATTACK_GROUP,
+    find_source,
+    load_plugin,
+    read_arguments,
+    require_code,
+    split_arguments,
+)
 
 A = TypeVar("A")
 

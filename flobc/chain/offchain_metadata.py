@@ -10,7 +10,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.chain.local_system_directory import NAMES, is_system_directory, load_plan
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from flobc.config.attack_notation import name_attackers
 from flobc.errors import DataError
 from flobc.protocol.identity import short_id

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.chain.block_checks import read_certified_state
-from flobc.chain.influence import describe_influence
+from flobc.chain.influence_bounds import describe_influence
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
 from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.topics import Topic

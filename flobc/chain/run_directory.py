@@ -35,7 +35,7 @@ from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayload
 from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.chain.round_observers import TestReport
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state

@@ -15,8 +15,8 @@ from flobc.cli.run_directories import find_newest_run
 from flobc.cli.shared_options import ANY_PATH, FILE, PATH
 from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
-from flobc.plugins import allow_rules
 from flobc.protocol.genesis import Genesis
+from flobc.user_code.plugins import allow_rules
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings

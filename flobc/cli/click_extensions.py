@@ -17,8 +17,8 @@ from click.shell_completion import CompletionItem
 
 from flobc.cli.output import Console, show_task_warnings
 from flobc.config.value_types import ValueType
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.text.did_you_mean import suggest
 
 Function = Callable[..., Any]
 Decorator = Callable[[Function], Function]

@@ -33,7 +33,7 @@ from flobc.cli.output import show_text
 from flobc.cli.program import COMPLETION_VARIABLE, program
 from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
-from flobc.plugins import ALLOW_VARIABLE, allow_rules
+from flobc.user_code.plugins import ALLOW_VARIABLE, allow_rules
 
 EXIT_USAGE = 2
 EXIT_VERIFICATION = 3

@@ -8,12 +8,12 @@ from dataclasses import asdict
 from typing import Any
 
 from flobc.chain.verification import describe_span
-from flobc.federation.model_proof import ModelReport
+from flobc.model_export.proof import ModelReport
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.params import PICO
 from flobc.studies.proof import StartedStudy
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 _LISTED = 12
 """Longer lists are cut, so that the answer fits on a screen. With --json, they are complete."""

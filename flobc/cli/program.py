@@ -20,6 +20,12 @@ SECTIONS = {
         LazyCommand(
             "experiment", "flobc.cli.commands.experiment:experiment", "Compare many simulations, and write a report"
         ),
+        LazyCommand(
+            "search-attacks", "flobc.cli.commands.search_attacks:search_attacks", "Search for the most harmful attack"
+        ),
+        LazyCommand(
+            "check-rule", "flobc.cli.commands.check_rule:check_rule", "Try whether validators would agree on a rule"
+        ),
     ),
     "Data and models": (
         LazyCommand("data", "flobc.cli.commands.data:data", "describe | merge | split | fetch | list"),
@@ -43,7 +49,7 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "genesis | member | reconfigure | scale | build-image | check-rule | search-attacks | load-test | trace | "
+            "genesis | member | reconfigure | scale | build-image | load-test | trace | "
             "backup | restore | rebuild-ledger",
         ),
     ),

@@ -19,10 +19,10 @@ from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_
 from flobc.config.value_types import accept_plain, choice, expand_path, path, text
 from flobc.data.loader import TABLES, DataOptions, count_groups
 from flobc.data.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.tasks import shipped_names
 from flobc.tasks.export_files import read_exported_encoding
+from flobc.text.did_you_mean import suggest
 
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""

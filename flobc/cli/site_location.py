@@ -15,14 +15,14 @@ from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.cli.click_extensions import bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DIR
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
-from flobc.ops.site.overview import OVERVIEW, PROPOSALS, Overview, StudyView
-from flobc.ops.site.requests import Request, encode_request, get_queue
 from flobc.ports.sites import SiteClient
 from flobc.protocol.encoding import decode
+from flobc.site.overview import OVERVIEW, PROPOSALS, Overview, StudyView
+from flobc.site.requests import Request, encode_request, get_queue
 from flobc.studies.proposals import ProposedStudy, read_proposal
 from flobc.studies.records import BoardRecord
+from flobc.text.did_you_mean import suggest
 
 _ANSWER_S = 90.0
 """How long a command waits for its site. This allows for a record that the site has to send three times."""

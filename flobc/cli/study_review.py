@@ -18,18 +18,18 @@ from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import UsageError
-from flobc.federation.genesis_builder import FEWEST_HIDING
-from flobc.federation.settings import describe_params, describe_training
-from flobc.ops.site.overview import DatasetView, Overview, StudyView
-from flobc.protocol.genesis import get_fault_tolerance
+from flobc.preparation.genesis_builder import FEWEST_HIDING
+from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.params import PICO
+from flobc.protocol.quorum import get_fault_tolerance
+from flobc.site.overview import DatasetView, Overview, StudyView
+from flobc.studies.consent import compute_trainer_budget
 from flobc.studies.policy import FEWEST_EXAMPLES
 from flobc.studies.proposals import SCHEMA, ProposedStudy
 from flobc.studies.records import Proposal
-from flobc.studies.site import compute_trainer_budget
 from flobc.task_api.train_settings import decode_train_settings
-from flobc.text_formatting import show_count
-from flobc.user_code import REQUIREMENTS
+from flobc.text.formatting import show_count
+from flobc.user_code.importing import REQUIREMENTS
 
 SHORT_DIGITS = 32
 """People give at least so many digits of a digest. With fewer, a proposer could find two studies that share them."""

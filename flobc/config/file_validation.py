@@ -23,8 +23,8 @@ from pydantic import (
 
 from flobc.config.value_types import MAX_CHARACTERS, ValueType
 from flobc.config.yaml_loader import Node, SourceFile, build_data, join_path
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.text.did_you_mean import suggest
 
 _MAX_LISTED_KEYS = 20
 """Only sections of parameters have more keys than this. Error messages do not list them."""

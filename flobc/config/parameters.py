@@ -2,7 +2,7 @@
 
 Each parameter is declared in a dataclass field, and ``PARAMETERS`` collects these fields. Command-line options, the
 keys of scenarios and load plans, and docs/parameters.md are all generated from ``PARAMETERS``.
-:mod:`flobc.federation.settings` turns given values into settings.
+:mod:`flobc.preparation.resolve` turns given values into settings.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from operator import attrgetter
 from typing import Any
 
 from flobc.config import value_types
-from flobc.config.resolved_settings import Purpose, ResolvedSettings
+from flobc.config.run_parameters import Purpose, ResolvedSettings
 from flobc.config.value_types import ValueType, accept_plain
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.plugins import RULE_GROUP, is_plugin
 from flobc.protocol.parameter_fields import Condition, Declaration, get_type
 from flobc.protocol.params import ChainParams
 from flobc.task_api.train_settings import TrainSettings
+from flobc.text.did_you_mean import suggest
+from flobc.user_code.plugins import RULE_GROUP, is_plugin
 
 Given = Mapping[str, Any]
 """The values that the user gave, by parameter name; parameters without a given value are absent."""

@@ -13,10 +13,10 @@ from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import Any
 
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.protocol.parameter_fields import PPM, show_bound
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
+from flobc.text.did_you_mean import suggest
 
 _QUANTITY = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([a-zA-Z%/]+)")
 _MS = {"s": 1_000, "ms": 1, "min": 60_000, "h": 3_600_000}

@@ -17,9 +17,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.task_api.task import Examples
+from flobc.text.did_you_mean import suggest
 
 _DELIMITERS = ",;\t|"
 _NUMBERING = re.compile(r"unnamed: ?\d+|(.*[ _.-])?(id|index|row|row ?number|nr|no)", re.IGNORECASE)

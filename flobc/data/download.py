@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.data.party_files import new_directory
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
+from flobc.text.did_you_mean import suggest
 
 _TIMEOUT_S = 10
 """How long a server may be silent. A download as a whole may take longer."""

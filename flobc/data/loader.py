@@ -69,9 +69,9 @@ from flobc.data.table_encoding import (
     recognise_label,
 )
 from flobc.data.time_order import describe_periods, describe_time_order, divide_by_time, read_times
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.task_api.task import Examples, Indices, Splits, concatenate
+from flobc.text.did_you_mean import suggest
 
 ARRAYS = "flobc-arrays-1"
 """Format of the encoding of images and other arrays. It has the fields shape, mean and scale, and may have classes."""

@@ -26,9 +26,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.task_api.task import DatasetExamples, Examples, Indices, Splits
+from flobc.text.did_you_mean import suggest
 
 TARGET_CLASSES = 10
 """Number of equally large classes into which the targets of a regression are divided."""

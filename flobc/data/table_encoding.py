@@ -32,9 +32,9 @@ from flobc.data.column_encoding import (
 )
 from flobc.data.csv_tables import Table
 from flobc.data.task_uri import TEXT_MODEL
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.task_api.task import Examples
+from flobc.text.did_you_mean import suggest
 
 _MAX_NUMBERED_CLASSES = 20
 """Whole numbers as labels are classes if there are at most this many, with a few examples each."""

@@ -9,8 +9,8 @@ from pathlib import Path, PureWindowsPath
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.text.did_you_mean import suggest
 
 PREFIX = "data"
 BALANCED = "balanced"

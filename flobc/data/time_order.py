@@ -16,9 +16,9 @@ import numpy.typing as npt
 
 from flobc.data.column_encoding import Numbers, parse_dates, parse_numbers, read_numbers, recognise_kind
 from flobc.data.csv_tables import Table
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.task_api.task import Indices
+from flobc.text.did_you_mean import suggest
 
 _DATE = re.compile(r"\d{4}[-/]\d|\d\d?[./]\d\d?[./]\d{4}")
 _TIME_NAME = re.compile(r"(?<![a-z])(date|datetime|time|timestamp|ts|epoch|year|quarter|month|week|day|hour)(?![a-z])")

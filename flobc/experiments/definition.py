@@ -15,12 +15,12 @@ from flobc.adapters.filesystem.text_files import load_text
 from flobc.config.file_validation import FileModel, parsed, read_model, require_text
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.experiments.metrics import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
 from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS
 from flobc.simulation.scenario import TrainerAttack
+from flobc.text.did_you_mean import suggest
 
 CHARTS = ("curves", "trust", "points", "heat_map", "images")
 VARIES = ("grid", "one_at_a_time")

@@ -20,10 +20,10 @@ from flobc.chain.run_directory import Stores
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError
 from flobc.experiments.privacy_attacks.evaluation import attack_chain
-from flobc.federation.data_shards import Shards, build_shards
 from flobc.node.seeds import derive_seed
-from flobc.protocol.genesis import get_quorum
+from flobc.preparation.data_shards import Shards, build_shards
 from flobc.protocol.messages import Seal, decode_record
+from flobc.protocol.quorum import get_quorum
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.report.traffic import compute_traffic
 from flobc.simulation.engine import EngineDeps

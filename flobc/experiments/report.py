@@ -25,7 +25,7 @@ from flobc.experiments.trials import Failure, list_combinations
 from flobc.report.confidence_intervals import INTERVALS, get_interval
 from flobc.report.plots import AxisLabels, Gallery, HeatPanel, Line, Panel, draw_heat, draw_images, draw_lines
 from flobc.report.writer import build_json, write_files
-from flobc.text_formatting import build_csv, build_table
+from flobc.text.formatting import build_csv, build_table
 from flobc.version import __version__
 
 _ACCURACY = "test accuracy (%)"

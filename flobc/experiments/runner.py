@@ -13,7 +13,6 @@ from pathlib import Path
 
 from flobc.chain.run_directory import lock_directory
 from flobc.config.directories import get_data_directory
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.experiments.callbacks import TrialObserver
 from flobc.experiments.definition import ExperimentFile
@@ -30,6 +29,7 @@ from flobc.experiments.trials import (
     has_trial,
     list_trials,
 )
+from flobc.text.did_you_mean import suggest
 
 
 @dataclass(frozen=True)

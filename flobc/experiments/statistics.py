@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from flobc.experiments.definition import Claim, Experiment, Part
 from flobc.experiments.metrics import BASELINE_MEASURE, MEASURES, TrialResult
 from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 Points = tuple[str, ...]
 """One point of each axis, in the order of the axes."""

@@ -24,10 +24,10 @@ from flobc.errors import FlobcError, UsageError
 from flobc.experiments.metrics import Record, measure
 from flobc.experiments.trials import ResourceUsage, Trial
 from flobc.frameworks.thread_limits import limit_threads
+from flobc.host.process_memory import get_max_memory, keep_freed_memory, reduced_garbage_collection
+from flobc.host.process_pool import ProcessPool, WorkerDied
 from flobc.numerics.flat_vectors import Layout, build_candidate
 from flobc.numerics.thread_pool import inline
-from flobc.process_memory import get_max_memory, keep_freed_memory, reduced_garbage_collection
-from flobc.process_pool import ProcessPool, WorkerDied
 from flobc.report.machine_info import describe_machine
 from flobc.version import __version__
 

@@ -31,7 +31,7 @@ from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.tasks.task_code import compute_code_digest
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 from flobc.version import __version__
 
 FORMAT = 3

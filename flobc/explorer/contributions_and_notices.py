@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from flobc.chain.contribution import Account, ContributionTotals, Statement
-from flobc.chain.problem_notices import WINDOW, Notice, decode_symptoms, find_notices
+from flobc.analysis.contribution import Account, ContributionTotals, Statement
+from flobc.analysis.problem_notices import WINDOW, Notice, decode_symptoms, find_notices
 from flobc.explorer.sqlite_index import Index
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams

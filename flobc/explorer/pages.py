@@ -13,9 +13,9 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
 
-from flobc.chain.absences import compute_attendance
-from flobc.chain.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
-from flobc.chain.influence import describe_influence
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
+from flobc.chain.influence_bounds import describe_influence
 from flobc.errors import VerificationError
 from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
+from flobc.analysis.contribution import estimate_block
+from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
 from flobc.chain import summary
-from flobc.chain.contribution import estimate_block
-from flobc.chain.problem_notices import encode_symptoms, read_symptoms
 from flobc.chain.summary import explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, compute_header_digest

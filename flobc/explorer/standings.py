@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from flobc.chain.absences import Absence
+from flobc.analysis.absences import Absence
 from flobc.chain.offchain_metadata import StudyMember
 from flobc.protocol.consensus.state import CoreState
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 _ABSENCES = {
     "stopped": "It was stopped.",

@@ -12,9 +12,9 @@ from typing import Any, Literal, NamedTuple
 
 from markupsafe import Markup
 
-from flobc.chain.absences import compute_attendance
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.problem_notices import list_sentences
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, StudyMember
-from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
 from flobc.errors import FlobcError, VerificationError
@@ -27,8 +27,9 @@ from flobc.explorer.svg_charts import Point, Series, build_environment, draw_cha
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
-from flobc.protocol.genesis import SCORE_ONE, get_chain_id, get_fault_tolerance, get_quorum
+from flobc.protocol.genesis import SCORE_ONE, get_chain_id
 from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.quorum import get_fault_tolerance, get_quorum
 from flobc.protocol.roles.light_client import LightClient
 from flobc.version import __version__
 

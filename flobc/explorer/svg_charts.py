@@ -15,7 +15,7 @@ from flobc.protocol.chain_metric import read_metric
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.text_formatting import show_size
+from flobc.text.formatting import show_size
 
 WIDTH = 640
 HEIGHT = 240

@@ -16,13 +16,13 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response, StreamingResponse
 
-from flobc.chain.site_table import load_site_table
+from flobc.analysis.site_table import load_site_table
 from flobc.errors import DataError
 from flobc.explorer.pages import is_own_page, read_height
 from flobc.explorer.sqlite_index import Row
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import Point, Series, draw_chart
-from flobc.federation.model_export import export_model
+from flobc.model_export.export import export_model
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 

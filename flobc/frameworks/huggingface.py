@@ -17,7 +17,6 @@ import numpy as np
 import torch
 from torch import nn
 
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.huggingface_files import (
@@ -31,6 +30,7 @@ from flobc.frameworks.pytorch.metrics import Metrics
 from flobc.frameworks.pytorch.objectives import IGNORED
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.text.did_you_mean import suggest
 
 logger = logging.getLogger(__name__)
 

@@ -22,10 +22,10 @@ from functools import partial
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
+from flobc.host.process_pool import WorkerDied
 from flobc.node.aggregation import get_inputs
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.seeds import derive_seed
-from flobc.process_pool import WorkerDied
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss

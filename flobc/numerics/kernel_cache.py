@@ -21,7 +21,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from flobc.cache_directory import get_cache, list_shared_folders
+from flobc.host.cache_directory import get_cache, list_shared_folders
 
 _CODE_SUFFIX = ".nbc"
 _INDEX_SUFFIX = ".nbi"

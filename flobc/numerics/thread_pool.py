@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Generic, TypeVar
 
-from flobc.cgroups import list_core_limits
+from flobc.host.cgroups import list_core_limits
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")

@@ -8,10 +8,10 @@ from __future__ import annotations
 import fcntl
 from pathlib import Path
 
-from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import resolve
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.numerics.kernel_cache import open_kernel_cache
+from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import OPTIMIZERS, RULES
 

@@ -31,16 +31,15 @@ from flobc.adapters.kafka import (
 )
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import get_prefix
-from flobc.chain.absences import compute_attendance, read_attendance
+from flobc.analysis.absences import compute_attendance, read_attendance
+from flobc.analysis.problem_notices import WINDOW, Notice, list_sentences, read_notices
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, find_annotations
-from flobc.chain.problem_notices import WINDOW, Notice, list_sentences, read_notices
 from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
-from flobc.federation.chain_study import build_annotations, read_study
 from flobc.node.retention import compute_updates_window_s
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
@@ -49,13 +48,15 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
+from flobc.studies.chain_study import build_annotations, read_study
 from flobc.version import __version__
 
 _TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)

@@ -11,7 +11,7 @@ Queue = Literal["proposals", "decisions"]
 """Researchers write to the first and stewards to the second, so that access rights can separate the two roles."""
 QUEUES: tuple[Queue, ...] = ("proposals", "decisions")
 
-SUPERVISOR = "flobc.ops.site.supervisor"
+SUPERVISOR = "flobc_site.supervisor"
 """The program that runs one study's nodes: ``python -m SUPERVISOR INPUT WORK DATA``.
 
 INPUT is read-only, and WORK must survive restarts. DATA holds the data sets, as ``Assignment.datasets`` names them. It

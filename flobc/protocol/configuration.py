@@ -8,8 +8,9 @@ from __future__ import annotations
 import dataclasses
 
 from flobc.protocol.encoding import U64, Digest, Key
-from flobc.protocol.genesis import Genesis, get_fault_tolerance, get_quorum
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
+from flobc.protocol.quorum import get_fault_tolerance, get_quorum
 
 MAX_RECONFIGURATIONS = 4096
 """How often a chain can be reconfigured. A checkpoint contains a certified header for each time (CHAIN-20)."""

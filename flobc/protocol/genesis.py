@@ -18,12 +18,8 @@ from flobc.protocol.identity import validate_public_key
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_AGREED_SIZES, MAX_JOINT_TRAINERS, ChainParams
 from flobc.protocol.sync_schemes import get_scheme
+from flobc.protocol.versions import ACCURACY_VERSION, PROTOCOL_VERSION, SUPPORTED_VERSIONS, has_other_version
 
-PROTOCOL_VERSION = 8
-"""Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
-ACCURACY_VERSION = 7
-"""In this version, the metric of every chain is the accuracy. Its chains still verify and run (CHAIN-31)."""
-_VERSIONS = (ACCURACY_VERSION, PROTOCOL_VERSION)
 MAX_VALIDATORS = 1000
 """Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
 MAX_RANK = 16
@@ -141,14 +137,6 @@ class Genesis(Extended):
         return "metric" if self.metric is None else self.metric.name
 
 
-def has_other_version(data: bytes) -> bool:
-    """Return whether these bytes begin like a genesis of another protocol version. Each version may change the rest.
-
-    Only versions up to 255 count, because other bytes are more likely no genesis at all.
-    """
-    return len(data) >= 2 and data[0] == 0 and data[1] not in (0, *_VERSIONS)
-
-
 def decode_genesis(data: bytes, source: str) -> Genesis:
     """Return the genesis in bytes that were read from ``source`` (CHAIN-31).
 
@@ -158,7 +146,7 @@ def decode_genesis(data: bytes, source: str) -> Genesis:
     doubt = ""
     try:
         genesis = decode(Genesis, data)
-        if version in _VERSIONS:
+        if version in SUPPORTED_VERSIONS:
             return genesis
     except RemoteProtocolError:
         if not has_other_version(data):
@@ -175,22 +163,12 @@ def get_chain_id(genesis: Genesis) -> bytes:
     return compute_digest(genesis)
 
 
-def get_quorum(num_validators: int) -> int:
-    """Return the quorum, floor(2n/3) + 1. Any two quorums of n validators share more than n/3 of them (CHAIN-5)."""
-    return 2 * num_validators // 3 + 1
-
-
-def get_fault_tolerance(num_validators: int) -> int:
-    """Return how many validators may lie or be offline while the chain still makes blocks: n - quorum(n) (CHAIN-5)."""
-    return num_validators - get_quorum(num_validators)
-
-
 def validate_genesis(genesis: Genesis) -> None:
     """Check that a chain can run with this genesis (CHAIN-2..CHAIN-4).
 
     **Raises** UsageError, which names the field, what was expected and what was found.
     """
-    if genesis.version not in _VERSIONS:
+    if genesis.version not in SUPPORTED_VERSIONS:
         raise UsageError(
             f"This genesis has protocol version {genesis.version}, but this program supports version "
             f"{PROTOCOL_VERSION}; use the release that made the genesis."

@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_json
-from flobc.chain import contribution
-from flobc.chain.absences import compute_attendance
+from flobc.analysis import contribution
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.problem_notices import NoticeWatch, list_sentences
+from flobc.analysis.sample_masks import SampleMasks, load_masks
+from flobc.analysis.site_table import SiteTable, load_site_table
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_budget import compute_spending
-from flobc.chain.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
-from flobc.chain.sample_masks import SampleMasks, load_masks
-from flobc.chain.site_table import SiteTable, load_site_table
 from flobc.chain.summary import (
     BACKSTOPS,
     BlockSummary,
@@ -30,7 +30,6 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.errors import DataError
-from flobc.federation.chain_study import read_annotations
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import ChainState
@@ -40,7 +39,8 @@ from flobc.report.html import build_html
 from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
-from flobc.text_formatting import build_table
+from flobc.studies.chain_study import read_annotations
+from flobc.text.formatting import build_table
 
 SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import count_keys_bytes
 from flobc.task_api.model_spec import build_step_coding
-from flobc.text_formatting import show_size
+from flobc.text.formatting import show_size
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.text_formatting import build_csv
+from flobc.text.formatting import build_csv
 
 
 def write_files(directory: Path, texts: Mapping[str, str]) -> None:

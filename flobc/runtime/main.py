@@ -25,14 +25,14 @@ from pydantic.fields import FieldInfo
 from flobc.adapters.kafka import TASK_LOGGER
 from flobc.errors import PACKAGES, FlobcError, LogLostError, UsageError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
-from flobc.plugins import allow_rules
+from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
-from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.report.machine_info import describe_machine
 from flobc.runtime.credentials import ACCESS_FIELDS
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.run_file import record_start, record_stop
 from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, ProgramSettings, ServiceSettings, load_settings
+from flobc.user_code.plugins import allow_rules
 from flobc.version import __version__
 
 S = TypeVar("S", bound=ProgramSettings)

@@ -9,11 +9,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
-from flobc.chain.absences import CAUSES, compute_attendance
-from flobc.chain.contribution import Account, ContributionTotals, estimate_block
+from flobc.analysis.absences import CAUSES, compute_attendance
+from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
+from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_budget import compute_spending
-from flobc.chain.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from flobc.analysis.problem_notices import WINDOW, Notice, NoticeWatch
 from flobc.chain.invitations import find_health_issue
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch
 from flobc.errors import FlobcError
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter

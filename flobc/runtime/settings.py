@@ -15,10 +15,10 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.connections import Addresses
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.settings import RedisSettings
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.federation.data_shards import ShardAssignment
+from flobc.preparation.data_shards import ShardAssignment
 from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
+from flobc.text.did_you_mean import suggest
 
 FILE_OPTION = "--settings"
 FILE_VARIABLE = "FLOBC_SETTINGS"

@@ -16,11 +16,11 @@ from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import DataError, FlobcError, UsageError
-from flobc.federation.chain_study import build_annotations, read_study, validate_trainers
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, short_id
 from flobc.runtime.settings import ProgramSettings
+from flobc.studies.chain_study import build_annotations, read_study, validate_trainers
 from flobc.studies.proof import StartedStudy, validate_configuration
 
 logger = logging.getLogger(__name__)

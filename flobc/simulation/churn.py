@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.ports.scheduler import Scheduler
 from flobc.simulation.distributions import Exponential, draw
 from flobc.simulation.network import Node, Span

@@ -24,11 +24,10 @@ from flobc.attacks.dishonest_trainers import build_attacker, fit_attack
 from flobc.attacks.registry import build_attacks
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, FlobcError, UsageError
-from flobc.federation.data_shards import Shards
-from flobc.federation.genesis_builder import Federation
 from flobc.frameworks.thread_limits import limited_threads, prepare_worker
+from flobc.host.process_memory import limit_kept_memory
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
@@ -42,13 +41,14 @@ from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import Federation
 from flobc.privacy.accountant import count_affordable
-from flobc.process_memory import limit_kept_memory
 from flobc.protocol.best_model import BestModel, choose_best, get_monitored
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Join, Presence, UpdateHeader, compute_update_id
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.simulation.attackers import HonestUpdateOracle
+from flobc.simulation.attacker_knowledge import HonestUpdateOracle
 from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
 from flobc.simulation.result_tables import ResultCollector, explain_stop
 from flobc.simulation.scenario import Scenario

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 
 from flobc.attacks.byzantine_validators import choose_accomplices
 from flobc.attacks.registry import parse_validator_attack
-from flobc.chain.sandbox_keys import derive_identity, derive_operator
+from flobc.chain.seeded_keys import derive_identity, derive_operator
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.scorer import Scorer

@@ -15,8 +15,8 @@ import numpy as np
 
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.run_directory import Stores, open_residual_files
+from flobc.host.process_memory import measure_free_bytes
 from flobc.numerics.thread_pool import available_cores
-from flobc.process_memory import measure_free_bytes
 from flobc.protocol.genesis import Genesis
 from flobc.task_api.task import Vector
 

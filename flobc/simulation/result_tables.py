@@ -15,10 +15,10 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.config.attack_notation import name_attackers
-from flobc.config.resolved_settings import ResolvedSettings, describe_fault_tolerance
-from flobc.federation.data_shards import Shards
-from flobc.federation.genesis_builder import Federation
+from flobc.config.run_parameters import ResolvedSettings, describe_fault_tolerance
 from flobc.ports.scheduler import Scheduler
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import Federation
 from flobc.protocol.consensus.state import ChainState
 from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.simulation.stragglers import Speeds

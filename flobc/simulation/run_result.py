@@ -11,10 +11,10 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.chain.absences import compute_attendance
-from flobc.chain.contribution import describe_contribution, describe_range, read_statement
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.contribution import describe_contribution, describe_range, read_statement
+from flobc.analysis.problem_notices import WINDOW, Notice, NoticeWatch, describe_notice
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch, describe_notice
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import TestReport
@@ -29,9 +29,9 @@ from flobc.chain.summary import (
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.data.site_results import measure_alone, measure_sites, segment_samples
 from flobc.errors import NotFoundError, UsageError
-from flobc.federation.genesis_builder import Federation
-from flobc.federation.model_export import read_model
-from flobc.federation.settings import describe_settings
+from flobc.model_export.export import read_model
+from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.resolve import describe_settings
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
@@ -43,7 +43,7 @@ from flobc.task_api.capabilities import AdvisingTask, ExportableTask, has_capabi
 from flobc.task_api.shuffled_labels import compare_with_shuffled_labels
 from flobc.task_api.task import Examples, Splits, Vector
 from flobc.task_api.triggers import Probe, TriggerResult, describe_backdoors, measure_triggers
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 Row = dict[str, Any]
 """One row of a table. ``pandas.DataFrame`` accepts a list of rows."""

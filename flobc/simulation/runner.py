@@ -34,13 +34,13 @@ from flobc.chain.run_directory import (
     validate_no_simulation,
 )
 from flobc.config.attack_notation import name_attackers
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
-from flobc.federation.data_shards import Shards, build_shards, find_source
-from flobc.federation.genesis_builder import Federation, build_federation, validate_same_model
-from flobc.federation.settings import describe_settings, end_at
-from flobc.federation.stored_encoding import record_data, restore_encoding
 from flobc.frameworks.pytorch.device import set_device
+from flobc.preparation.data_shards import Shards, build_shards, find_source
+from flobc.preparation.genesis_builder import Federation, build_federation, validate_same_model
+from flobc.preparation.resolve import describe_settings, end_at
+from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import get_chain_id

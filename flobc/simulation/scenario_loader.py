@@ -13,15 +13,15 @@ from flobc.config import yaml_loader
 from flobc.config.attack_notation import choose_attackers
 from flobc.config.file_validation import read_model
 from flobc.config.parameters import Given
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import ParameterError, UsageError
-from flobc.federation.settings import resolve
+from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import PPM
 from flobc.simulation.network import Node
 from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario, find_key
 from flobc.task_api.task import Task
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 
 def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:

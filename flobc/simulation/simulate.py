@@ -11,11 +11,11 @@ from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
 from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.federation.data_shards import Shards, build_shards
-from flobc.federation.genesis_builder import Federation, build_genesis, derive_identities, list_sizes
-from flobc.federation.settings import fit_to_model
 from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
+from flobc.preparation.data_shards import Shards, build_shards
+from flobc.preparation.genesis_builder import Federation, build_genesis, derive_identities, list_sizes
+from flobc.preparation.resolve import fit_to_model
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.parameter_fields import PPM

@@ -18,10 +18,10 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.run_directory import load_height
 from flobc.errors import UsageError
-from flobc.federation.data_shards import Shards
-from flobc.federation.genesis_builder import Federation
 from flobc.frameworks.thread_limits import limited_threads
 from flobc.node.joint_scoring import train_briefly
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import Federation
 from flobc.report.machine_info import describe_machine
 from flobc.task_api.calls import measure
 from flobc.task_api.capabilities import ExplainedTask, has_capability

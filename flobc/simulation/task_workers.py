@@ -20,9 +20,9 @@ from typing import Any, TypeVar
 import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.frameworks.thread_limits import prepare_worker, renew_default_generators
+from flobc.host.process_memory import keep_freed_memory
+from flobc.host.process_pool import ProcessPool
 from flobc.node.local_update import RemoteTraining, TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
-from flobc.process_memory import keep_freed_memory
-from flobc.process_pool import ProcessPool
 from flobc.task_api.calls import (
     evaluate_many,
     evaluate_with_metric,

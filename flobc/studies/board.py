@@ -13,7 +13,7 @@ from typing import Any, Literal
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
 from flobc.protocol.encoding import decode
 from flobc.studies.documents import require, validate_text
-from flobc.studies.members import Change, FederationFile, has_quorum, validate_change
+from flobc.studies.federation import Change, FederationFile, has_quorum, validate_change
 from flobc.studies.proof import StartedStudy, describe_shortage, read_consent, read_start
 from flobc.studies.proposals import ProposedStudy, read_proposal
 from flobc.studies.records import (

@@ -14,7 +14,7 @@ from flobc.protocol.encoding import Signature, encode
 from flobc.protocol.genesis import Genesis, validate_genesis, validate_keys
 from flobc.protocol.params import set_sizes
 from flobc.studies.documents import require
-from flobc.studies.members import FederationFile, validate_federation
+from flobc.studies.federation import FederationFile, validate_federation
 from flobc.studies.proposals import ProposedStudy, read_proposal
 from flobc.studies.records import BoardRecord, Consent, Start, decode_body, verify_record
 

@@ -10,17 +10,17 @@ from dataclasses import dataclass, replace
 
 from flobc.data.task_uri import BALANCED, PREFIX, is_pretrained, parse_data_name, validate_paths
 from flobc.errors import PACKAGES
-from flobc.plugins import list_plugin_rules
 from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import set_sizes
 from flobc.studies.documents import require, validate_names, validate_text
-from flobc.studies.members import FederationFile, FederationVersion
+from flobc.studies.federation import FederationFile, FederationVersion
 from flobc.studies.records import BoardRecord, Proposal, decode_body, verify_record
 from flobc.task_api.train_settings import BUDGET_NAME, decode_train_settings
 from flobc.tasks.registry import shipped_names, split_flower_name
 from flobc.tasks.task_code import PROJECT
-from flobc.user_code import compute_listing_digest
+from flobc.user_code.importing import compute_listing_digest
+from flobc.user_code.plugins import list_plugin_rules
 
 SCHEMA = "schema.json"
 """The name under which a study's task finds its schema."""

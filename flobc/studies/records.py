@@ -12,7 +12,7 @@ from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signat
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, verify_signature
 from flobc.studies.documents import require
-from flobc.studies.members import UNSIGNED, Change
+from flobc.studies.federation import UNSIGNED, Change
 
 MAX_RECORD_BYTES = 1_000_000
 """Kafka accepts messages of this size by default."""

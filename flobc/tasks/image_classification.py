@@ -18,7 +18,6 @@ import numpy.typing as npt
 
 from flobc.data.mnist_files import find_idx, read_digit_json, read_idx_pair, require_image_set
 from flobc.data.partitioning import split_stratified, split_three_ways
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.frameworks.pytorch.model_factory import ModelBuilder
 from flobc.frameworks.pytorch.task import TorchTask
@@ -31,6 +30,7 @@ from flobc.tasks.models import (
     build_small_cnn,
     build_softmax,
 )
+from flobc.text.did_you_mean import suggest
 
 _SMALL: dict[str, ModelBuilder] = {
     "cnn": build_small_cnn,

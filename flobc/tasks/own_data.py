@@ -44,7 +44,6 @@ from flobc.data.task_uri import (
     require_private_encoding,
     resolve,
 )
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.frameworks.pytorch.batches import Batch
 from flobc.frameworks.pytorch.metrics import R2, Array, Metrics, Scorer
@@ -71,6 +70,7 @@ from flobc.tasks.rare_classes import (
     compute_class_weights,
     describe_missed_classes,
 )
+from flobc.text.did_you_mean import suggest
 
 logger = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from torch import Tensor
 from torch.nn import functional
 
 from flobc.data.task_uri import BALANCED
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.metrics import Array, Scorer
 from flobc.frameworks.pytorch.objectives import Objective, find_scores
+from flobc.text.did_you_mean import suggest
 
 _RARE = 0.25
 """A class is rare if it has at most this many examples per example of the most frequent class."""

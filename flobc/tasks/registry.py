@@ -10,14 +10,14 @@ from functools import partial
 from pathlib import Path
 
 from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras, require_extras
-from flobc.plugins import read_arguments
 from flobc.task_api.capabilities import validate_capabilities
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
-from flobc.user_code import find_code, import_module, import_object
+from flobc.text.did_you_mean import suggest
+from flobc.user_code.importing import find_code, import_module, import_object
+from flobc.user_code.plugins import read_arguments
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
 _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)

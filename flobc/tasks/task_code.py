@@ -1,4 +1,7 @@
-"""Find the code of a task, whose digest a genesis holds (CHAIN-30). ``flobc/user_code.py`` says what belongs to it."""
+"""Find the code of a task, whose digest a genesis holds (CHAIN-30).
+
+``flobc/user_code/importing.py`` says what belongs to it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from flobc.data.task_uri import PREFIX, validate_paths
 from flobc.errors import DataError, UsageError
 from flobc.task_api.task import Task
 from flobc.tasks.registry import get_task, shipped_names, split_flower_name
-from flobc.user_code import Code, collect, find_code, find_package, list_files, list_unmet, read_source
+from flobc.user_code.importing import Code, collect, find_code, find_package, list_files, list_unmet, read_source
 
 logger = logging.getLogger(__name__)
 

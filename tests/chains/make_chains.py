@@ -21,7 +21,7 @@ import yaml
 
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
-from flobc.protocol.genesis import PROTOCOL_VERSION
+from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import run_simulation
 

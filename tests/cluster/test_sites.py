@@ -25,7 +25,7 @@ import yaml
 from flobc.adapters.kubernetes import connect
 from flobc.adapters.kubernetes.sites import open_site_client
 from flobc.errors import TransientError
-from flobc.ops.site.overview import OVERVIEW, Overview
+from flobc.site.overview import OVERVIEW, Overview
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.engine import BASES, ROOT
 from tests.support.cluster.release import CHART, PATIENCE_S, Release

@@ -14,7 +14,7 @@ from flobc import ChainMetric, Examples, Splits, TorchTask, UsageError, run
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.explorer.state import Explorer
-from flobc.federation.model_export import export_folder
+from flobc.model_export.export import export_folder
 from flobc.node.learning_engine import encode_metric
 from flobc.protocol.chain_metric import NO_METRIC
 

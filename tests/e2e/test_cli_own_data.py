@@ -14,7 +14,7 @@ import pytest
 
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
-from flobc.federation.data_shards import ShardAssignment, build_shards, load_training_shards
+from flobc.preparation.data_shards import ShardAssignment, build_shards, load_training_shards
 from flobc.tasks import get_task
 
 

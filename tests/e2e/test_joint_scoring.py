@@ -17,7 +17,7 @@ import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from flobc.data.mnist_files import find_image_set
 from flobc.errors import DataError, TransientError
 from flobc.node import joint_scoring

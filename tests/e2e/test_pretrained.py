@@ -14,8 +14,8 @@ from flobc import DataSource, get_task, run
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
-from flobc.federation.model_export import export_folder
-from flobc.federation.model_proof import verify_model
+from flobc.model_export.export import export_folder
+from flobc.model_export.proof import verify_model
 from flobc.tasks.predict import predict
 from tests.support.pretrained import write_bert, write_stripes, write_topics
 

@@ -15,9 +15,9 @@ from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import resolve
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.resolve import resolve
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch

@@ -15,9 +15,9 @@ from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
 from flobc.chain.readers import open_chain
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import verify_chain
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import build_federation
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.messages import Seal, compute_update_id, decode_record

@@ -17,7 +17,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.errors import UsageError, VerificationError
 from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
-from flobc.federation.model_export import export_model
+from flobc.model_export.export import export_model
 from flobc.node.aggregation import Sources, UpdateEngine, build_unchanged_result, find_result_defect, get_inputs
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader

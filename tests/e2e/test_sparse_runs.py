@@ -17,10 +17,10 @@ from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.errors import UsageError, VerificationError
-from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import COMPRESS_FROM, choose_codec, fit_to_model, resolve
 from flobc.node.aggregation import find_result_defect
 from flobc.node.local_update import find_mechanism
+from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.resolve import COMPRESS_FROM, choose_codec, fit_to_model, resolve
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import ModelSpec, TensorSpec

@@ -25,7 +25,7 @@ from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError, VerificationError
-from flobc.federation.model_export import export_model
+from flobc.model_export.export import export_model
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.merkle import merkle_root

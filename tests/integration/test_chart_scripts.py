@@ -11,8 +11,8 @@ import pytest
 
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.clients import open_client
-from flobc.federation.genesis_builder import build_federation
 from flobc.ports.topics import get_topic_names
+from flobc.preparation.genesis_builder import build_federation
 from flobc.protocol.encoding import encode
 from flobc.tasks import get_task
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture

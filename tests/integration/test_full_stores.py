@@ -14,7 +14,7 @@ from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.clients import KafkaSettings, open_client
 from flobc.chain.run_directory import load_genesis
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError
 from flobc.ops.doctor import check_kafka, check_redis
 from flobc.ops.local.system import create_system

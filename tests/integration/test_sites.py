@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.kafka import KafkaTopic
-from flobc.ops.site.board_link import get_board_name
+from flobc_site.board_link import get_board_name
 from tests.support.certificates import build_authority
 from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites
 from tests.support.secure_kafka import start_secure_kafka

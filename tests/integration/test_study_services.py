@@ -13,11 +13,11 @@ import pytest
 from flobc.adapters.filesystem.key_files import create_private_file, encode_key
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.cli.main import main
-from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import resolve
 from flobc.ops.local.free_ports import find_free_port
+from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import encode
-from flobc.studies.site import derive_node_seed
+from flobc.studies.consent import derive_node_seed
 from flobc.tasks import get_task
 from tests.support.studies import FEDERATION, KEYS
 from tests.support.study_chain import CONSENTED, ROUNDS, start_study

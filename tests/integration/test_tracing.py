@@ -15,7 +15,7 @@ from flobc.cli.main import main
 from flobc.ops.local.traces import WrittenSpan, find_update, read_spans, select_update
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.quorum import get_quorum
 from tests.support.spans import TRACE, find_orphans, is_connected
 from tests.support.system import LEDGERS, OPTIONS, VALIDATORS, WholeSystem, whole_system
 from tests.support.topics import read_whole

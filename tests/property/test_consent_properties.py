@@ -10,12 +10,7 @@ from hypothesis import strategies as st
 from flobc.errors import DataError
 from flobc.protocol.encoding import encode, tagged
 from flobc.studies.board import apply_record, build_board, conclude_proposal
-from flobc.studies.members import (
-    approve_version,
-    build_next_version,
-)
-from flobc.studies.records import Consent, Start, Status, decode_body
-from flobc.studies.site import (
+from flobc.studies.consent import (
     SiteState,
     apply_board,
     approve,
@@ -23,6 +18,11 @@ from flobc.studies.site import (
     list_running,
     list_unpublished,
 )
+from flobc.studies.federation import (
+    approve_version,
+    build_next_version,
+)
+from flobc.studies.records import Consent, Start, Status, decode_body
 from tests.support.studies import (
     CARDS,
     CODE,

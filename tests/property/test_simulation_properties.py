@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from flobc.errors import FlobcError
 from tests.support.simulations import simulate_text
 

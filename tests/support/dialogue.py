@@ -21,7 +21,7 @@ from flobc.protocol.consensus.scoring_phase import get_timer_step
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import PROTOCOL_VERSION, SCORE_ONE, Genesis, ModelSpec, TensorSpec
+from flobc.protocol.genesis import SCORE_ONE, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import (
@@ -51,6 +51,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.params import AdmissionParams, ChainParams
 from flobc.protocol.sync_schemes import SyncParams
+from flobc.protocol.versions import PROTOCOL_VERSION
 from tests.support.settings import SIMPLE
 
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)

@@ -10,9 +10,9 @@ from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import Federation, build_federation
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import Federation, build_federation
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.simulation.engine import EngineDeps, SimulationEngine

@@ -18,13 +18,13 @@ from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.grpc import LedgerClient
 from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import RemoteProtocolError
-from flobc.federation.settings import resolve
 from flobc.ops.local import system as local_system
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import find_runner, start_kafka
 from flobc.ops.local.system import create_system
+from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import Payload
 from flobc.protocol.identity import Identity

@@ -22,8 +22,8 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import compute_digest, encode
-from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Fault, Seal, Treatment, UpdateHeader, compute_update_id, sign
+from flobc.protocol.quorum import get_quorum
 from tests.support.dialogue import Chain, digest
 from tests.support.memory_stores import MemoryStates
 

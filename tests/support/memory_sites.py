@@ -10,15 +10,15 @@ from dataclasses import replace
 
 from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.adapters.prometheus import Metrics
-from flobc.ops.site.board_link import BoardLink
-from flobc.ops.site.directory import SiteDirectory, create_site
-from flobc.ops.site.overview import Overview
-from flobc.ops.site.requests import encode_request, get_queue
-from flobc.ops.site.service import SiteService
-from flobc.ops.site.study_folder import PROGRESS, Progress
 from flobc.protocol.encoding import compute_digest
 from flobc.runtime.credentials import KafkaAccess
-from flobc.studies.members import build_federation_file
+from flobc.site.directory import SiteDirectory, create_site
+from flobc.site.overview import Overview
+from flobc.site.requests import encode_request, get_queue
+from flobc.site.study_folder import PROGRESS, Progress
+from flobc.studies.federation import build_federation_file
+from flobc_site.board_link import BoardLink
+from flobc_site.service import SiteService
 from tests.support.memory_topics import MemoryBroker
 from tests.support.studies import NAMES, build_proposal
 from tests.support.waiting import wait_until

@@ -6,8 +6,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.data_shards import build_shards
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.frameworks.pytorch.batches import Batch, load_batch
 from flobc.frameworks.pytorch.library_losses import build_objective
 from flobc.frameworks.pytorch.model_factory import find_dtype
@@ -15,6 +14,7 @@ from flobc.frameworks.pytorch.objectives import Objective, count_answers
 from flobc.frameworks.pytorch.predictions import count_correct
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import build_shards
 from flobc.task_api.task import Evaluation, Task, TrainSettings
 
 

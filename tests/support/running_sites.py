@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess
-from flobc.ops.site.overview import Overview, StudyView
-from flobc.ops.site.sandbox import find_sandbox_problem
+from flobc.site.overview import Overview, StudyView
+from flobc_site.sandbox import find_sandbox_problem
 from tests.support.programs import find_program
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -17,7 +17,7 @@ from playwright.sync_api import Page
 from flobc.chain.readers import open_chain
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
-from flobc.federation.chain_study import read_annotations
+from flobc.studies.chain_study import read_annotations
 from flobc.tasks import get_task
 from tests.support.browser import PHONE, open_browser, open_page
 from tests.support.study_chain import export_study

@@ -19,9 +19,7 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
-from flobc.config.resolved_settings import ResolvedSettings
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
@@ -32,6 +30,8 @@ from flobc.node.peer_fetching import FetchedModels
 from flobc.node.scorer import LocalScorer
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.ports.telemetry import NO_TRACES, Meter, Tracer
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import build_federation
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 from flobc.config.parameters import read_values
-from flobc.config.resolved_settings import Purpose, ResolvedSettings
-from flobc.federation.settings import resolve
+from flobc.config.run_parameters import Purpose, ResolvedSettings
+from flobc.preparation.resolve import resolve
 from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams, ScoringParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams

@@ -10,7 +10,7 @@ from flobc import run
 from flobc.adapters.filesystem.record_log import LogReader, frame_record
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, get_block_path, read_block
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, Header, compute_decisions_root, compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_initial_state

@@ -13,12 +13,12 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.studies.board import apply_record, build_board, conclude_proposal
+from flobc.studies.consent import Site, SiteState, apply_board, approve, list_unpublished
 from flobc.studies.documents import decode_document, encode_document
-from flobc.studies.members import build_card, build_federation_file
+from flobc.studies.federation import build_card, build_federation_file
 from flobc.studies.policy import parse_policy
 from flobc.studies.records import Proposal, sign_record
-from flobc.studies.site import Site, SiteState, apply_board, approve, list_unpublished
-from flobc.user_code import compute_listing_digest
+from flobc.user_code.importing import compute_listing_digest
 from tests.support.dialogue import build_genesis
 
 NAMES = ("east", "north", "south", "west")

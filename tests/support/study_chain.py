@@ -6,15 +6,15 @@ from pathlib import Path
 from flobc.chain.export import export_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import Federation, build_federation
-from flobc.federation.settings import resolve
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import Federation, build_federation
+from flobc.preparation.resolve import resolve
 from flobc.protocol.identity import Identity
 from flobc.runtime.study_guard import ServiceChain
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.runner import open_stores
+from flobc.studies.consent import derive_node_seed
 from flobc.studies.documents import encode_document
-from flobc.studies.site import derive_node_seed
 from tests.support.small_chain import build_task
 from tests.support.studies import CODE, KEYS, NAMES, Sites, build_proposal
 

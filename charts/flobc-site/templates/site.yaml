@@ -76,7 +76,7 @@ spec:
       containers:
         - name: site
           {{- include "site.image" . | nindent 10 }}
-          command: [python, -m, flobc.ops.site.pod]
+          command: [python, -m, flobc_site.pod]
           args:
             - --id={{ .Values.id }}
             - --release={{ .Release.Name }}

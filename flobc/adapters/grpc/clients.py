@@ -32,10 +32,11 @@ from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import encode, find_end
-from flobc.protocol.genesis import Genesis, decode_genesis, has_other_version
+from flobc.protocol.genesis import Genesis, decode_genesis
 from flobc.protocol.joint_scoring import MAX_PASSES
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.versions import has_other_version
 from flobc.task_api.task import Vector
 
 NUM_DECISIONS_AT = 112

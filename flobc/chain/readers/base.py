@@ -126,7 +126,7 @@ class ChainReader(ABC):
 
     @cached_property
     def study_proof(self) -> bytes | None:
-        """The unchecked content of ``study.json``, or None. ``flobc.federation.chain_study`` checks and reads it."""
+        """The unchecked content of ``study.json``, or None. ``flobc.studies.chain_study`` checks and reads it."""
         return None
 
     @abstractmethod

@@ -21,7 +21,7 @@ from flobc.chain.run_directory import (
     load_tests,
     require_usable,
 )
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from flobc.errors import DataError
 from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload

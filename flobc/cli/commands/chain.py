@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flobc.analysis.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
-from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
 from flobc.chain.locations import parse_ledgers
 from flobc.chain.offchain_metadata import Annotations, find_last_height
@@ -59,9 +59,9 @@ from flobc.cli.shared_options import (
 from flobc.config.value_types import expand_path, text
 from flobc.errors import NotFoundError, UsageError
 from flobc.extras import require_extras
-from flobc.federation.chain_study import find_study, read_annotations
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
+from flobc.studies.chain_study import find_study, read_annotations
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader

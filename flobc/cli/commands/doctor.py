@@ -19,9 +19,9 @@ from flobc.cli.site_location import SiteLocation, read_overview, site_release_op
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
-from flobc.ops.site.diagnosis import examine_site
-from flobc.ops.site.directory import SECRETS
 from flobc.runtime.settings import split_addresses
+from flobc.site.diagnosis import examine_site
+from flobc.site.directory import SECRETS
 
 EXIT_PROBLEM = 1
 

@@ -13,7 +13,7 @@ from flobc.cli.shared_options import PORT, genesis_option
 from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
-from flobc.federation.chain_study import read_annotations
+from flobc.studies.chain_study import read_annotations
 
 DEFAULT_PORT = 8080
 

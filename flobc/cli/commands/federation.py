@@ -17,12 +17,12 @@ from flobc.cli.site_location import SiteLocation, ask_site, read_overview, read_
 from flobc.cli.study_review import SHORT_DIGEST, SHORT_DIGITS
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
-from flobc.ops.site.directory import load_document
-from flobc.ops.site.overview import Overview, PendingChange
 from flobc.protocol.encoding import compute_digest
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.quorum import get_quorum
+from flobc.site.directory import load_document
+from flobc.site.overview import Overview, PendingChange
 from flobc.studies.documents import encode_document, explaining
-from flobc.studies.members import Card, FederationVersion, build_federation_file, build_next_version
+from flobc.studies.federation import Card, FederationVersion, build_federation_file, build_next_version
 
 _KAFKA = text("an address such as sasl_ssl://HOST:PORT", metavar="ADDRESS")
 

@@ -12,13 +12,13 @@ from flobc.attacks.registry import ATTACKS
 from flobc.cli.click_extensions import Group
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
-from flobc.federation.presets import PRESETS
-from flobc.federation.settings import list_preset_values
-from flobc.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
+from flobc.preparation.presets import PRESETS
+from flobc.preparation.resolve import list_preset_values
 from flobc.protocol.params import RULES
 from flobc.protocol.sync_schemes import SCHEMES
 from flobc.protocol.trust import POLICIES
 from flobc.tasks import get_task, shipped_names
+from flobc.user_code.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
 
 
 @click.group("list", cls=Group)

@@ -26,12 +26,12 @@ from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import ValueType, path, whole
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.federation.data_shards import find_source
-from flobc.federation.genesis_builder import validate_same_model
-from flobc.federation.model_card import NO_TEST_SET
-from flobc.federation.model_export import export_folder, export_model, read_model
-from flobc.federation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
+from flobc.model_export.card import NO_TEST_SET
+from flobc.model_export.export import export_folder, export_model, read_model
 from flobc.ops.polling import wait_until
+from flobc.preparation.data_shards import find_source
+from flobc.preparation.genesis_builder import validate_same_model
+from flobc.preparation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
 from flobc.protocol.genesis import Genesis
 from flobc.task_api.capabilities import (
     DataDependentTask,

@@ -11,11 +11,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.analysis.problem_notices import list_sentences
+from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
+from flobc.analysis.site_table import build_site_table, save_site_table
 from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_budget import compute_spending, describe_spending
-from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import (
     find_holder,
@@ -26,8 +28,6 @@ from flobc.chain.run_directory import (
     validate_room,
     validate_unused,
 )
-from flobc.chain.sample_masks import MASKS, SampleMasks, save_masks
-from flobc.chain.site_table import build_site_table, save_site_table
 from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.click_extensions import argument, command, flag, option
@@ -59,18 +59,18 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import DIR, PORT
 from flobc.config.parameters import Given
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.extras import require_extras
-from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import describe_settings, is_same_run, resolve, resolve_stored
-from flobc.process_memory import keep_freed_memory, release_freed_memory
+from flobc.host.process_memory import keep_freed_memory, release_freed_memory
+from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.simulation.run_result import Row, RunResult
 from flobc.simulation.runner import run_federation
 from flobc.task_api.task import Task
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.explorer.background_process import BackgroundExplorer

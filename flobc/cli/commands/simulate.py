@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from flobc.chain.absences import compute_attendance
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.problem_notices import list_sentences
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.problem_notices import list_sentences
 from flobc.chain.run_directory import is_run_directory, load_height, validate_room
 from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, print_table, show_share
@@ -17,7 +17,7 @@ from flobc.cli.shared_options import DIR, WORKERS
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path
 from flobc.errors import UsageError
-from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.simulation.result_tables import JSON_NAME, SimulatedRound
 from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
 from flobc.simulation.simulate import SimulationResult, run_simulation

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 
 import click
 
-from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.shared_options import ADDRESS, DIR, NAME
 from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
 from flobc.config.value_types import choice, digest, expand_path, path, text, whole
 from flobc.errors import UsageError
-from flobc.ops.site.directory import (
+from flobc.site.directory import (
     SECRETS,
     SiteDirectory,
     create_card,
@@ -23,10 +23,8 @@ from flobc.ops.site.directory import (
     load_document,
     save_card,
 )
-from flobc.ops.site.requests import RestoreAccount
-from flobc.ops.site.sandbox import LocalRunner, compiling_kernels
-from flobc.ops.site.service import run_site
-from flobc.studies.members import Card, FederationFile
+from flobc.site.requests import RestoreAccount
+from flobc.studies.federation import Card
 
 _CLAIM = "claim:"
 """The beginning of a data set's path on Kubernetes."""
@@ -88,17 +86,10 @@ def run(root: Path, file: Path, expected: bytes, metrics: str | None, console: C
 
     If Kafka needs a password, set FLOBC_KAFKA_PASSWORD or FLOBC_KAFKA_PASSWORD_FILE.
     """
-    directory = SiteDirectory(root)
-    policy = directory.load_policy()
-    federation = load_document(FederationFile, file)
-    secrets = (os.environ.get(name) for name in ("FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_KEY"))
-    runner = LocalRunner(directory, map(Path, filter(None, secrets)))
-    if policy.sandbox == "none":
-        console.warn("With sandbox: none, approved code can read the site's key and all its data sets.")
-    elif runner.sandbox_problem is not None:
-        console.warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
-    with compiling_kernels():
-        run_site(directory, federation, expected, runner, SiteFiles(directory.root), metrics or "")
+    del console  # the site writes a log
+    SiteDirectory(root).load_policy()
+    options = (f"--dir={root}", f"--federation={file}", f"--id={expected.hex()}", f"--metrics={metrics or ''}")
+    os.execv(sys.executable, [sys.executable, "-P", "-m", "flobc_site", *options])
 
 
 @site.command(example="site card south")

@@ -8,19 +8,18 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.chain.absences import Attendance, read_attendance
-from flobc.chain.influence import describe_influence
+from flobc.analysis.absences import Attendance, read_attendance
+from flobc.analysis.problem_notices import Notice, describe_notice, list_sentences, read_notices
+from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import Annotations, find_last_height
 from flobc.chain.privacy_budget import describe_spending, read_spending
-from flobc.chain.problem_notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
 from flobc.chain.summary import read_figures
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, FlobcError, VerificationError
-from flobc.federation.chain_study import read_annotations
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.consensus.state import CoreState, decode_state
@@ -31,6 +30,7 @@ from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.participation_monitor import read_health_issues
+from flobc.studies.chain_study import read_annotations
 from flobc.studies.documents import encode_document
 
 if TYPE_CHECKING:

@@ -46,11 +46,11 @@ from flobc.config.value_types import duration, text, whole
 from flobc.data.party_files import new_directory, require_new
 from flobc.data.task_uri import TaskUri, is_inside
 from flobc.errors import DataError, UsageError
-from flobc.ops.site.overview import RESULTS, DatasetView, Overview, StudyView
-from flobc.ops.site.proposing import Sample, Terms, build_proposal
-from flobc.ops.site.requests import Approve, Cancel, Decline
-from flobc.ops.site.study_folder import MODEL
 from flobc.ports.sites import SiteClient
+from flobc.site.overview import RESULTS, DatasetView, Overview, StudyView
+from flobc.site.proposing import Sample, Terms, build_proposal
+from flobc.site.requests import Approve, Cancel, Decline
+from flobc.site.study_folder import MODEL
 from flobc.studies.documents import explaining, validate_names, validate_text
 from flobc.studies.proposals import ProposedStudy
 

@@ -25,9 +25,9 @@ from flobc.cli.output import Console, Fields, show_steps
 from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
 from flobc.errors import DataError, UsageError, VerificationError
-from flobc.federation.chain_study import find_study, require_consented
-from flobc.federation.model_proof import is_model_folder, verify_model
-from flobc.process_memory import keep_freed_memory
+from flobc.host.process_memory import keep_freed_memory
+from flobc.model_export.proof import is_model_folder, verify_model
+from flobc.studies.chain_study import find_study, require_consented
 from flobc.studies.proof import StartedStudy
 
 

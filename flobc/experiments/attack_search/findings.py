@@ -12,7 +12,7 @@ from typing import Any
 from flobc.experiments.attack_search.runs import LAST_ROUNDS, Outcome, Run
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 from flobc.report.writer import build_rows_csv, write_files
-from flobc.text_formatting import build_table, show_count
+from flobc.text.formatting import build_table, show_count
 
 REPORT = "report.md"
 WORST = "worst.yaml"

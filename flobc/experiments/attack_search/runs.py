@@ -11,16 +11,16 @@ from itertools import islice
 
 import cloudpickle  # type: ignore[import-untyped]
 
+from flobc.analysis.problem_notices import WINDOW, NoticeWatch
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.problem_notices import WINDOW, NoticeWatch
 from flobc.chain.round_observers import Observer
 from flobc.config.attack_notation import choose_attackers, split_share
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
 from flobc.errors import FlobcError, UsageError
-from flobc.federation.data_shards import Shards, build_shards
 from flobc.frameworks.pytorch.device import set_device
-from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
-from flobc.process_pool import ProcessPool
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
+from flobc.host.process_pool import ProcessPool
+from flobc.preparation.data_shards import Shards, build_shards
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine

@@ -24,7 +24,7 @@ from flobc.adapters.filesystem.text_files import load_json, load_text
 from flobc.chain.run_directory import lock_directory
 from flobc.config.attack_notation import AttackSpec
 from flobc.config.parameters import PARAMETERS, Given, read_values, spell
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import accept_plain, expand_path, share, whole
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
 from flobc.errors import FlobcError, UsageError
@@ -38,9 +38,9 @@ from flobc.experiments.attack_search.findings import (
 )
 from flobc.experiments.attack_search.proposals import Adversary, Point, load_trainer_family, load_validator_family
 from flobc.experiments.attack_search.runs import Outcome, Run, Simulator, Workers
-from flobc.federation.data_shards import build_shards
-from flobc.federation.settings import resolve
 from flobc.numerics.thread_pool import available_cores
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import PPM
 from flobc.report.writer import build_json, write_files
 from flobc.simulation.scenario import find_key
@@ -48,7 +48,7 @@ from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import compute_code_digest
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 from flobc.version import __version__
 
 STATE = "search.json"

@@ -26,10 +26,10 @@ from flobc.experiments.privacy_attacks.known_model_changes import PublicRound, l
 from flobc.experiments.privacy_attacks.linear_inversion import Reconstruction
 from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
-from flobc.federation.data_shards import Shards
-from flobc.federation.genesis_builder import Federation
 from flobc.frameworks.pytorch.batches import list_used
 from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import Federation
 from flobc.task_api.task import Examples, concatenate
 
 MAX_PICTURES = 8

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.federation.genesis_builder import Federation
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.stores import Payload
-from flobc.protocol.genesis import get_fault_tolerance
+from flobc.preparation.genesis_builder import Federation
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
+from flobc.protocol.quorum import get_fault_tolerance
 
 
 @dataclass(frozen=True)

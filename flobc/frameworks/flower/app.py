@@ -31,7 +31,6 @@ from flwr.serverapp.strategy import Strategy
 from flwr.supercore.object_ref import load_app
 from flwr.supercore.task_identity import TaskIdentity
 
-from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.frameworks.flower.module_globals import ModuleGlobals, find_modules
 from flobc.frameworks.flower.record_encoding import decode_records, encode_records
@@ -53,6 +52,7 @@ from flobc.frameworks.flower.strategy_adapter import (
     get_node_id,
     read_metrics,
 )
+from flobc.text.did_you_mean import suggest
 
 NodeConfig = dict[str, Any]
 

@@ -15,7 +15,7 @@ from flobc.frameworks.pytorch.batches import LARGE_MODEL
 from flobc.frameworks.pytorch.determinism import GeneratorSlot, RandomStream, build_generator, seed_dropout
 from flobc.frameworks.pytorch.model_factory import ModuleState, compute_digest, find_dtype, view_as_floats
 from flobc.frameworks.pytorch.model_probe import ModelTraits
-from flobc.process_memory import release_freed_memory
+from flobc.host.process_memory import release_freed_memory
 from flobc.task_api.task import ModelInfo, TensorInfo, Vector
 
 

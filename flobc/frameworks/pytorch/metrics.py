@@ -23,7 +23,6 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from flobc.did_you_mean import suggest
 from flobc.errors import FlobcError, UsageError
 from flobc.frameworks.pytorch.library_losses import is_overlap
 from flobc.frameworks.pytorch.library_metrics import (
@@ -62,6 +61,7 @@ from flobc.frameworks.pytorch.predictions import (
 )
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.task_api.task import Evaluation
+from flobc.text.did_you_mean import suggest
 
 Array = npt.NDArray[Any]
 Scorer = Callable[[Any, Any, Any], float]

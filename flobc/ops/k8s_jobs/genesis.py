@@ -20,9 +20,9 @@ from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.config.directories import get_data_directory
 from flobc.errors import RemoteProtocolError, TransientError, UsageError
-from flobc.federation.data_shards import find_source
-from flobc.federation.genesis_builder import compute_first_model
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
+from flobc.preparation.data_shards import find_source
+from flobc.preparation.genesis_builder import compute_first_model
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis, validate_genesis

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from typing import Literal
 
 from flobc.ops.load_test.measurement import Measurement
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.quorum import get_quorum
 from flobc.report.confidence_intervals import Estimate, estimate_mean
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 Limit = Literal["deadline", "interval", "machine", "trainers", "validators", "both", "messages", "unknown", "varies"]
 

@@ -17,12 +17,13 @@ from flobc.chain.local_system_directory import SystemPlan, get_process, get_serv
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.errors import FlobcError, UsageError
+from flobc.ops.local.launcher import stop_processes
 from flobc.ops.local.reconfiguration import set_validators
-from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, start_node, stop_processes
+from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, start_node
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
 from flobc.protocol.genesis import MAX_VALIDATORS
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 READY_S = 300.0
 

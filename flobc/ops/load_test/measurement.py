@@ -38,7 +38,7 @@ from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.params import ChainParams
 from flobc.runtime.settings import find_kafka, find_tls
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 MEASUREMENTS = "measurements.jsonl"
 PLAN = "plan.json"

@@ -20,7 +20,7 @@ from flobc.report.confidence_intervals import INTERVALS, NOT_NEGATIVE, Estimate,
 from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 from flobc.report.writer import build_json, write_files
-from flobc.text_formatting import build_csv, build_table, show_count
+from flobc.text.formatting import build_csv, build_table, show_count
 
 
 @dataclass(frozen=True)

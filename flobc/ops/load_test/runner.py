@@ -11,7 +11,7 @@ from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import LoadResults, compute_figures, write_report
 from flobc.ops.load_test.targets import OwnSystem, Target
 from flobc.ops.local.system import Say
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 
 def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadResults:

@@ -16,15 +16,15 @@ from pathlib import Path
 from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter
 from flobc.chain.local_system_directory import get_process, is_system_directory, load_plan
 from flobc.errors import FlobcError
-from flobc.federation.settings import resolve
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter
 from flobc.ops.load_test.node_metrics import OpenMetrics
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, UsageMeter
+from flobc.preparation.resolve import resolve
 from flobc.runtime.run_file import find_run_file
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 
 @dataclass(frozen=True)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from flobc.attacks.dishonest_trainers import build_attacker, fit_attack
 from flobc.attacks.registry import build_attacks
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.federation.data_shards import build_shards
 from flobc.node.trainer import TrainerContext, TrainerSpec
+from flobc.preparation.data_shards import build_shards
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.__main__ import main

@@ -13,7 +13,7 @@ import socket
 import time
 from collections.abc import Iterator
 
-from flobc.cache_directory import get_cache
+from flobc.host.cache_directory import get_cache
 
 _PORTS = (20_000, 32_000)
 _PROMISED_S = 120

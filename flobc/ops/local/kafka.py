@@ -19,8 +19,8 @@ from pathlib import Path
 from types import MappingProxyType
 
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer, ask, is_port_open, require_free_port
-from flobc.cache_directory import get_cache
 from flobc.errors import FlobcError, UsageError
+from flobc.host.cache_directory import get_cache
 from flobc.ops.local.free_ports import find_free_port
 
 KAFKA_VERSION = "4.1.1"

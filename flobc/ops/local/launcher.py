@@ -25,10 +25,12 @@ import psutil
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.errors import FlobcError
 from flobc.frameworks.thread_limits import renew_default_generators
+from flobc.host.process_memory import collecting_rarely
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
-from flobc.process_memory import collecting_rarely
 from flobc.protocol.genesis import Genesis
 
+HOST = "127.0.0.1"
+STOP_S = 15.0
 ONE_THREAD = {"OMP_NUM_THREADS": "1"}
 """Many processes share this machine's cores."""
 
@@ -71,6 +73,13 @@ def start_together(launches: Sequence[Launch], genesis: Genesis) -> None:
     if done.returncode:
         cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
         raise FlobcError(f"The services cannot be started ({cause}).")
+
+
+def stop_processes(processes: Sequence[DetachedProcess]) -> list[str]:
+    """Send SIGTERM to all processes, then wait for each; return the names of those that had to be killed."""
+    for process in processes:
+        process.ask_to_end()
+    return [process.name for process in processes if not process.stop(STOP_S)]
 
 
 @collecting_rarely()

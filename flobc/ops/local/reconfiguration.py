@@ -17,7 +17,8 @@ from flobc.chain.local_system_directory import get_process, load_plan, save_plan
 from flobc.chain.reconfiguration import approve_validators, wait_for_plan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.ops.local.free_ports import find_free_port
-from flobc.ops.local.system import HOST, Say, ensure_key, start_node, stop_processes, wait_until_serving
+from flobc.ops.local.launcher import HOST, stop_processes
+from flobc.ops.local.system import Say, ensure_key, start_node, wait_until_serving
 from flobc.ports.topics import get_topic_names
 
 

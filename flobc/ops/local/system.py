@@ -48,16 +48,15 @@ from flobc.chain.local_system_directory import (
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings, validate_room_for_system
 from flobc.config.attack_notation import name_attackers
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError, UsageError
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation, state_budget
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
-from flobc.ops.local.launcher import Launch, start_together
+from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.traces import get_traces_file
-from flobc.plugins import ALLOW_VARIABLE, list_plugin_rules
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import build_federation, state_budget
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
@@ -65,14 +64,13 @@ from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
 from flobc.task_api.calls import describe_missing_feedback
 from flobc.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
 from flobc.task_api.task import Task
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
+from flobc.user_code.plugins import ALLOW_VARIABLE, list_plugin_rules
 
 logger = logging.getLogger(__name__)
 
-HOST = "127.0.0.1"
 LEARNERS = ("trainer", "validator")
 START_S = 120.0
-STOP_S = 15.0
 INVITATION = "invitation"
 """Name of the invitation in a system's directory (``flobc ops member invite``).
 
@@ -236,13 +234,6 @@ def keep_best(root: Path, ledgers: Sequence[str]) -> None:
 def stop_servers(root: Path) -> list[str]:
     """Stop a system's Redis and Kafka; return the names of those that had to be killed."""
     return stop_processes([get_server(root, name) for name in ("redis", "kafka")])
-
-
-def stop_processes(processes: Sequence[DetachedProcess]) -> list[str]:
-    """Send SIGTERM to all processes, then wait for each; return the names of those that had to be killed."""
-    for process in processes:
-        process.ask_to_end()
-    return [process.name for process in processes if not process.stop(STOP_S)]
 
 
 def _draw_plan(ledgers: int, settings: ResolvedSettings, together: int) -> SystemPlan:

@@ -13,10 +13,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from importlib import metadata
 from pathlib import Path
 
-from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.tasks.task_code import PROJECT, find_task_code
-from flobc.user_code import Code, read_requirements
+from flobc.text.did_you_mean import suggest
+from flobc.user_code.importing import Code, read_requirements
 
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
 _EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")

@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.errors import FlobcError, describe_origin
-from flobc.federation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
-from flobc.federation.genesis_builder import build_genesis
-from flobc.federation.settings import resolve
-from flobc.process_memory import get_max_memory
+from flobc.host.process_memory import get_max_memory
+from flobc.preparation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
+from flobc.preparation.genesis_builder import build_genesis
+from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
 

@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import Any
 
 from flobc.chain.model_history import choose_interval
-from flobc.federation.settings import choose_codec
 from flobc.numerics.codecs.registry import get_codec
 from flobc.ops.task_image.trial import Measurement
+from flobc.preparation.resolve import choose_codec
 from flobc.protocol.params import ChainParams
 
 MIB = 1 << 20

@@ -24,7 +24,7 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
 from flobc.chain.offchain_metadata import Annotations
 from flobc.errors import FlobcError, LogLostError
-from flobc.federation.data_shards import find_nonfinite_training_value
+from flobc.host.process_memory import keep_freed_models
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
 from flobc.node.model_updates import ModelUpdater
@@ -39,7 +39,7 @@ from flobc.ports.ledger_client import build_light_client
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
-from flobc.process_memory import keep_freed_models
+from flobc.preparation.data_shards import find_nonfinite_training_value
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity

@@ -8,16 +8,16 @@ from math import inf
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.errors import UsageError
-from flobc.federation.data_shards import load_training_shards
-from flobc.federation.genesis_builder import validate_same_model
 from flobc.frameworks.pytorch.device import set_device
+from flobc.host.process_memory import collecting_rarely
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext
 from flobc.ports.stores import ModelStore
+from flobc.preparation.data_shards import load_training_shards
+from flobc.preparation.genesis_builder import validate_same_model
 from flobc.privacy.accountant import count_affordable
 from flobc.privacy.dp_sgd import require_gradients
-from flobc.process_memory import collecting_rarely
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings

@@ -22,26 +22,25 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
-from flobc.federation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
-from flobc.federation.genesis_builder import compute_first_model, validate_same_model
 from flobc.frameworks.pytorch.device import set_device
 from flobc.frameworks.thread_limits import prepare_worker
-from flobc.node.learning_engine import LearningEngine
-from flobc.node.payload_encryption import PayloadReader, ReadingStores
-from flobc.node.peer_fetching import FetchedModels, get_payload
-from flobc.node.retention import LINGERING_ROUNDS
-from flobc.node.scorer import LocalScorer
-from flobc.node.warm_up import warm_up_validator
-from flobc.plugins import allow_rules, require_rules
-from flobc.ports.telemetry import get_current_trace, within
-from flobc.process_memory import (
+from flobc.host.process_memory import (
     RELEASE_S,
     collecting_rarely,
     keep_freed_memory,
     keep_freed_models,
     release_freed_memory,
 )
-from flobc.process_pool import ProcessPool, WorkerDied
+from flobc.host.process_pool import ProcessPool, WorkerDied
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import PayloadReader, ReadingStores
+from flobc.node.peer_fetching import FetchedModels, get_payload
+from flobc.node.retention import LINGERING_ROUNDS
+from flobc.node.scorer import LocalScorer
+from flobc.node.warm_up import warm_up_validator
+from flobc.ports.telemetry import get_current_trace, within
+from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
+from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -57,6 +56,7 @@ from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Task
 from flobc.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
 from flobc.tasks.task_code import get_agreed_task
+from flobc.user_code.plugins import allow_rules, require_rules
 
 BATCH_SIZE = 8
 """Limit for the number of updates that are scored together.

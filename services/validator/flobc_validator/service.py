@@ -37,7 +37,6 @@ from flobc.node.scorer import Scorer
 from flobc.node.seeds import Durations
 from flobc.node.topic_threads import Outbox, TopicReader
 from flobc.node.validator import ValidatorNode
-from flobc.plugins import require_rules
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.blocks import Block, Header
@@ -61,6 +60,7 @@ from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc.task_api.model_spec import build_step_coding
 from flobc.tasks.task_code import validate_same_code
+from flobc.user_code.plugins import require_rules
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces

@@ -6,8 +6,8 @@ import pytest
 
 from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
-from flobc.chain.sandbox_keys import derive_identity
-from flobc.protocol.genesis import get_quorum
+from flobc.chain.seeded_keys import derive_identity
+from flobc.protocol.quorum import get_quorum
 from tests.support.selection import slow_except
 from tests.support.simulations import simulate_text
 

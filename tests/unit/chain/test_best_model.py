@@ -19,8 +19,8 @@ from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.readers.stopped_system import OfflineReader
 from flobc.chain.rebuild_ledger import rebuild
 from flobc.errors import VerificationError
-from flobc.federation.model_export import export_folder
-from flobc.federation.model_proof import verify_model
+from flobc.model_export.export import export_folder
+from flobc.model_export.proof import verify_model
 from flobc.ops.local.system import keep_best
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import choose_best

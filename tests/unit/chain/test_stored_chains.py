@@ -21,11 +21,12 @@ from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop, Block, Closing, Reason
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import OPTIMIZERS, RULES
 from flobc.protocol.sync_schemes import SCHEMES
 from flobc.protocol.trust import POLICIES
+from flobc.protocol.versions import PROTOCOL_VERSION
 from tests.chains import make_chains
 from tests.support.served_chain import ServedChain
 

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from flobc.ops.site.directory import SiteDirectory, create_site
-from flobc.ops.site.pod import build_parser
+from flobc.site.directory import SiteDirectory, create_site
 from flobc.studies.documents import encode_document
-from flobc.studies.members import Change, build_card, build_next_version
+from flobc.studies.federation import Change, build_card, build_next_version
 from flobc.studies.policy import parse_policy
+from flobc_site.pod import build_parser
 from tests.support.chart import CHART, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
 from tests.support.site_chart import SITE_CHART, VALUES, get_study_template, render_site, render_site_files
 from tests.support.studies import CARDS, FEDERATION, KEYS

@@ -10,7 +10,7 @@ from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
-from flobc.federation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import build_federation
 from flobc.tasks import get_task
 from tests.support.settings import make_settings
 

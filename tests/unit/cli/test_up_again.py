@@ -10,8 +10,8 @@ import flobc
 from flobc.chain.local_system_directory import load_plan, save_plan
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.federation.settings import change_params, resolve
 from flobc.ops.local import system
+from flobc.preparation.resolve import change_params, resolve
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.params import set_sizes
 from tests.support.small_chain import copy_chain

@@ -6,7 +6,7 @@ import pytest
 
 from flobc.cli.commands.ops.scaling import show_running
 from flobc.cli.progress import describe_opening
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 from tests.support.settings import make_settings
 
 

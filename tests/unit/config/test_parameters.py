@@ -18,11 +18,11 @@ from flobc.config.parameters import (
     read_values,
     write_values,
 )
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.yaml_loader import parse_document
 from flobc.errors import UsageError
-from flobc.federation.presets import PRESETS
-from flobc.federation.settings import list_preset_values, resolve
+from flobc.preparation.presets import PRESETS
+from flobc.preparation.resolve import list_preset_values, resolve
 from flobc.protocol.parameter_fields import declare, validate_parameters
 from flobc.simulation.scenario import Scenario
 from flobc.task_api.train_settings import TrainSettings

@@ -97,7 +97,7 @@ def test_the_first_metric_counts_in_the_direction_in_which_training_moves_it(fir
 def test_the_command_reports_a_worst_case_that_can_be_repeated(tmp_path: Path, plugin: Path, capsys) -> None:
     options = [word for name, value in (CHAIN | {"seeds": 2}).items() for word in (f"--{name}", str(value))]
     words = ["--task", NAME, "--family", f"{plugin}:Turn", "--trials", "3", "--out", str(tmp_path / "out"), "--json"]
-    assert main(["ops", "search-attacks", *options, *words]) == 0
+    assert main(["search-attacks", *options, *words]) == 0
     found = json.loads(capsys.readouterr().out)
     trials, repeated = (
         list(csv.DictReader((tmp_path / "out" / name).read_text().splitlines()))

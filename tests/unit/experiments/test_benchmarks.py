@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 from flobc.data.mnist_files import find_image_set
-from flobc.federation.data_shards import build_shards
+from flobc.preparation.data_shards import build_shards
 from flobc.task_api.task import DataSource, Splits
 from flobc.tasks import get_task
 from flobc_benchmarks import build_lenet

@@ -15,8 +15,8 @@ from flobc.experiments.metrics import measure
 from flobc.experiments.runner import RunOptions, report
 from flobc.experiments.statistics import choose_worst
 from flobc.experiments.trials import Overrides, ResourceUsage, TrialStore, list_trials
-from flobc.federation.data_shards import build_shards
 from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import build_shards
 from flobc.simulation.scenario_loader import read_simulation
 from tests.support.experiments import make_part_results, make_result
 from tests.support.settings import SIMPLE, make_settings, run_exactly

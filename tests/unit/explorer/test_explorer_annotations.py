@@ -15,10 +15,10 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
+from flobc.analysis.site_table import build_site_table, save_site_table
 from flobc.chain.local_system_directory import NAMES
 from flobc.chain.offchain_metadata import Annotations, find_annotations, load_names
 from flobc.chain.readers import open_chain
-from flobc.chain.site_table import build_site_table, save_site_table
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer

@@ -17,7 +17,7 @@ from flobc.explorer.svg_charts import (
     show_millionths,
     show_percent,
 )
-from flobc.text_formatting import show_size
+from flobc.text.formatting import show_size
 
 VALUES = st.floats(-1e9, 1e9, allow_nan=False)
 

@@ -38,10 +38,10 @@ from flobc import (
     split_three_ways,
 )
 from flobc.data.party_files import find_nonfinite_value
-from flobc.federation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
 from flobc.frameworks.pytorch.batch_cache import BatchCache
 from flobc.frameworks.pytorch.batches import Batch
 from flobc.frameworks.pytorch.determinism import GeneratorStates
+from flobc.preparation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
 
 SETTINGS = TrainSettings(batch_size=4, epochs=2)
 ROWS = torch.randn(24, 5, generator=torch.Generator().manual_seed(0))

@@ -23,14 +23,14 @@ from flwr.serverapp.strategy import FedAvg
 from flobc import run
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
-from flobc.federation.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
-from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import resolve
 from flobc.frameworks.flower.record_encoding import decode_records, encode_records
 from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.ops.local.system import create_system
+from flobc.preparation.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
+from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import TrainerSettings
 from flobc.task_api.calls import measure
 from flobc.task_api.task import DataSource, Task
@@ -458,7 +458,7 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
 def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
     given: dict, codec: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flobc.federation.settings.COMPRESS_FROM", 2)
+    monkeypatch.setattr("flobc.preparation.resolve.COMPRESS_FROM", 2)
     assert (
         build_federation(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec
         == codec

@@ -9,10 +9,10 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.federation.genesis_builder import build_federation
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
+from flobc.preparation.genesis_builder import build_federation
 from flobc.task_api.capabilities import BatchedTask, has_capability
 from flobc.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from tests.support.hand_scheduler import HandScheduler

@@ -4,11 +4,11 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
 from flobc.node import scorer as scoring
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import build_federation
 from flobc.simulation import memory_budget
 from flobc.tasks import get_task
 from tests.support.dialogue import digest

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from flobc.errors import UsageError
-from flobc.federation.genesis_builder import build_federation
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.preparation.genesis_builder import build_federation
 from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.tasks import get_task
 from tests.support.settings import make_settings

@@ -12,10 +12,11 @@ from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import compute_digest
-from flobc.protocol.genesis import ModelSpec, get_chain_id, get_fault_tolerance, get_quorum, validate_genesis
+from flobc.protocol.genesis import ModelSpec, get_chain_id, validate_genesis
 from flobc.protocol.messages import BaseReport, VoteBatch, compute_update_id
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import MAX_VOTES_PER_BATCH, RULES
+from flobc.protocol.quorum import get_fault_tolerance, get_quorum
 from flobc.protocol.roles.validator import build_score_vote
 from flobc.protocol.sync_schemes import SyncParams
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identities

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 import flobc
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.influence import compute_influence, describe_influence
+from flobc.chain.influence_bounds import compute_influence, describe_influence
 from flobc.chain.reconfiguration import Changes, build_plan, describe_plan
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main

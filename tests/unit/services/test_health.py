@@ -19,10 +19,10 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, TransientError
-from flobc.federation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
-from flobc.federation.genesis_builder import build_federation
 from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
+from flobc.preparation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
+from flobc.preparation.genesis_builder import build_federation
 from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import UpdateHeader, decode_record

@@ -10,7 +10,6 @@ import pytest
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import UsageError
-from flobc.federation.genesis_builder import build_federation, state_budget
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -19,6 +18,7 @@ from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerNode, TrainerSpec
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.ports.stores import Payload
+from flobc.preparation.genesis_builder import build_federation, state_budget
 from flobc.privacy.accountant import count_updates
 from flobc.privacy.secret_seed import get_public_seed
 from flobc.protocol.consensus.state import build_initial_state

@@ -21,7 +21,7 @@ from flobc.errors import StoreFullError, TransientError
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.quorum import get_quorum
 from flobc.runtime.event_loop import EventLoop, Topics
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import GROW_MS, RETRY_MS, Recorder

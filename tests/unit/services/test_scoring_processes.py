@@ -15,10 +15,10 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError, TransientError, UsageError
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import build_federation
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.settings import ValidatorSettings

@@ -8,7 +8,7 @@ import numpy as np
 
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.federation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import build_federation
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine
 from tests.support.settings import resolve_keywords
 

@@ -11,9 +11,9 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError
-from flobc.federation.genesis_builder import build_federation
 from flobc.ops.doctor import check_health_issues
 from flobc.ports.telemetry import Meter
+from flobc.preparation.genesis_builder import build_federation
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME
 from flobc.runtime.settings import ValidatorSettings
 from flobc.task_api.triggers import TriggerResult, build_probes, measure_triggers

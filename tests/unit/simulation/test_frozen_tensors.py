@@ -9,8 +9,8 @@ from torch import nn
 
 from flobc import RunSettings, run
 from flobc.errors import DataError, UsageError
-from flobc.federation.genesis_builder import build_genesis, validate_same_model
 from flobc.frameworks.pytorch.task import TorchTask
+from flobc.preparation.genesis_builder import build_genesis, validate_same_model
 from flobc.protocol.genesis import get_chain_id, validate_genesis
 from flobc.task_api.task import Examples, Splits, compute_tensor_digest
 from tests.support.settings import make_settings

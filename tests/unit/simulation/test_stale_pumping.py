@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flobc.adapters.filesystem.stores import FileBlocks
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from flobc.protocol.blocks import Reason
 from tests.support.simulations import simulate_text
 

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from flobc.adapters.filesystem.stores import FileBlocks
-from flobc.chain.sandbox_keys import derive_identity
+from flobc.chain.seeded_keys import derive_identity
 from tests.support.simulations import simulate_text
 
 HONEST, SYBILS = 6, 12

@@ -9,10 +9,10 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression, task
 from flobc.chain.run_directory import build_memory_stores
-from flobc.federation.genesis_builder import build_federation
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.schedulers import VirtualScheduler
+from flobc.preparation.genesis_builder import build_federation
 from flobc.simulation import trainers as trainings
 from flobc.simulation.trainers import TrainingPool
 from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector

@@ -10,8 +10,11 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.params import AdmissionParams, AggregationParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.studies.board import MAX_OPEN_PROPOSALS, apply_record, build_board, conclude_proposal
+from flobc.studies.consent import (
+    compute_spent,
+)
 from flobc.studies.documents import decode_document, encode_document
-from flobc.studies.members import (
+from flobc.studies.federation import (
     Change,
     FederationFile,
     approve_version,
@@ -21,9 +24,6 @@ from flobc.studies.members import (
     validate_federation,
 )
 from flobc.studies.records import MAX_RECORD_BYTES, Status, sign_record
-from flobc.studies.site import (
-    compute_spent,
-)
 from tests.support.studies import (
     CARDS,
     CODE,

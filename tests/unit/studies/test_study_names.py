@@ -11,18 +11,18 @@ import pytest
 from flobc.adapters.grpc import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.adapters.prometheus import Metrics
-from flobc.chain.absences import CAUSES, Absence, Attendance
+from flobc.analysis.absences import CAUSES, Absence, Attendance
+from flobc.analysis.problem_notices import Notice
 from flobc.chain.export import export_chain
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, StudyMember
-from flobc.chain.problem_notices import Notice
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import VerificationError
 from flobc.explorer.standings import describe_member
-from flobc.federation.chain_study import read_annotations, require_consented
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.runtime.metrics import ChainMetrics
+from flobc.studies.chain_study import read_annotations, require_consented
 from tests.support.explored import HOSTILE
 from tests.support.studies import FEDERATION
 from tests.support.study_chain import CONSENTED, ROUNDS, export_study

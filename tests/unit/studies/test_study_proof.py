@@ -10,8 +10,8 @@ import pytest
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, VerificationError
-from flobc.federation.model_export import export_folder
-from flobc.federation.model_proof import verify_model
+from flobc.model_export.export import export_folder
+from flobc.model_export.proof import verify_model
 from flobc.protocol.configuration import get_first_configuration
 from flobc.studies.documents import encode_document
 from flobc.studies.proof import validate_configuration

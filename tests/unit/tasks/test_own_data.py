@@ -17,8 +17,8 @@ from flobc.data.parquet_and_arrow import read_any_table
 from flobc.data.partitioning import parse_scheme
 from flobc.data.party_files import MANIFEST_NAME
 from flobc.errors import DataError, UsageError
-from flobc.federation.data_shards import build_shards
 from flobc.frameworks.pytorch.determinism import single_threaded
+from flobc.preparation.data_shards import build_shards
 from flobc.task_api.calls import measure
 from flobc.task_api.task import DataSource
 from flobc.tasks import get_task

@@ -5,8 +5,8 @@ import pytest
 import torch
 
 from flobc import Examples
-from flobc.federation.settings import resolve
 from flobc.frameworks.pytorch.batches import Batch
+from flobc.preparation.resolve import resolve
 from flobc.tasks import get_task
 from flobc.tasks.pretrained import TEXTS, arrange_batches, sample_evenly
 from tests.support.settings import resolve_keywords

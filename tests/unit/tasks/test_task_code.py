@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import DataError, UsageError
-from flobc.federation.settings import resolve
+from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
 from flobc.tasks.task_code import compute_code_digest, find_task_code, get_agreed_task, validate_same_code
 from tests.support.dialogue import build_genesis

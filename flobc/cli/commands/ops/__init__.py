@@ -13,10 +13,6 @@ SECTIONS = {
     ),
     "Package, test and measure": (
         LazyCommand("build-image", f"{__name__}.image:build_image", "Build an image with a task's code and packages"),
-        LazyCommand("check-rule", f"{__name__}.check_rule:check_rule", "Try whether validators would agree on a rule"),
-        LazyCommand(
-            "search-attacks", f"{__name__}.search_attacks:search_attacks", "Search for the most harmful attack"
-        ),
         LazyCommand("load-test", f"{__name__}.scaling:load_test", "Measure the throughput with more or fewer nodes"),
         LazyCommand("trace", f"{__name__}.trace:trace", "Show how long each service worked on an update"),
     ),

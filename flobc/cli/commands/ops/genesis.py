@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-from flobc.chain.influence import describe_influence
+from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
@@ -19,11 +19,11 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import DIR, KEY
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
-from flobc.federation.settings import resolve, set_members
 from flobc.ops.local.system import create_system
+from flobc.preparation.resolve import resolve, set_members
 from flobc.protocol.genesis import get_chain_id
 from flobc.task_api.task import Task
 

@@ -36,7 +36,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Forget, Grant, Request, sign
 from flobc.runtime.settings import find_tls, split_addresses
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 
 @click.group(cls=Group)

@@ -27,9 +27,8 @@ from flobc.cli.shared_options import PATH, match_sizes
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import digest, path
 from flobc.errors import DataError, UsageError
-from flobc.federation.genesis_builder import warn_of_single_step
-from flobc.federation.settings import change_params, change_training
-from flobc.plugins import require_rules
+from flobc.preparation.genesis_builder import warn_of_single_step
+from flobc.preparation.resolve import change_params, change_training
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
@@ -40,7 +39,8 @@ from flobc.task_api.train_settings import (
     list_train_settings,
 )
 from flobc.tasks.task_code import get_agreed_task
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
+from flobc.user_code.plugins import require_rules
 
 
 @click.group(cls=Group)

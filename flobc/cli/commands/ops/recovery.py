@@ -26,7 +26,7 @@ from flobc.ops.local.backup import restore as restore_system
 from flobc.ports.object_store import ObjectStore
 from flobc.protocol.genesis import get_chain_id
 from flobc.runtime.settings import find_kafka, find_redis, find_tls, split_addresses
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 _OWNER_ONLY = 0o600
 

@@ -19,7 +19,7 @@ from flobc.errors import UsageError
 from flobc.extras import require_extras
 from flobc.ops.load_test import local_scaler
 from flobc.ports.scaler import ScaledRole, Scaler
-from flobc.text_formatting import show_count
+from flobc.text.formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.adapters.kubernetes import HelmRelease

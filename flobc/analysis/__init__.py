@@ -1,0 +1,1 @@
+"""What a chain means for its members: contributions, absences, lasting problems, and results at each site."""

@@ -1,0 +1,122 @@
+"""Find the trainers that are members of a chain but do not take part: since when, and why, as far as it is known."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from flobc.analysis.problem_notices import Notice
+from flobc.errors import DataError
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import CoreState, decode_state
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.encoding import encode
+from flobc.protocol.messages import Join, Status, get_record_type
+from flobc.protocol.params import ChainParams
+
+if TYPE_CHECKING:
+    from flobc.chain.readers import ChainReader
+
+CAUSES = {
+    "stopped": "It was stopped",
+    "failed": "It reported an error, or a training without a usable result. See its log",
+    "budget_spent": "Its privacy budget is spent",
+    "deadline": "It missed a deadline. Check that it runs, and that --round-timeout gives it enough time",
+    "unknown": "It gave no reason. Check that it runs, and that it is not much slower than the others",
+}
+"""The sentences for each cause of an absence."""
+
+
+@dataclass(frozen=True)
+class Absence:
+    """An absent trainer. ``cause`` is a key of ``CAUSES``, and ``last_height`` the round of its last decided update."""
+
+    trainer: bytes
+    cause: str
+    last_height: int | None
+
+    def describe(self) -> str:
+        """Return since when the trainer is absent.
+
+        >>> Absence(bytes(32), "stopped", 7).describe()
+        'no update since block 7'
+        """
+        return "no update in any block" if self.last_height is None else f"no update since block {self.last_height}"
+
+
+@dataclass(frozen=True)
+class Attendance:
+    """The trainers that are members after one block, and the absent ones among them."""
+
+    trainers: tuple[bytes, ...]
+    absences: tuple[Absence, ...] = ()
+
+    @property
+    def taking_part(self) -> int:
+        """The number of trainers that are not absent."""
+        return len(self.trainers) - len(self.absences)
+
+    def list_notices(self) -> list[Notice]:
+        """Return one notice for each absent trainer."""
+        opening = f"Only {self.taking_part} of {len(self.trainers)} trainers take part: {{}} is absent"
+        return [
+            Notice("absent", item.cause, (item.trainer,), f"{opening}, with {item.describe()}. {CAUSES[item.cause]}.")
+            for item in self.absences
+        ]
+
+
+def compute_attendance(params: ChainParams, core: CoreState) -> Attendance:
+    """Return which trainers take part in this state."""
+    absences = [
+        Absence(key, cause, entry.last_decided_height)
+        for key, entry in sorted(core.trainers.items())
+        if (cause := _find_cause(params, entry, core.height)) is not None
+    ]
+    return Attendance(tuple(sorted(core.trainers)), tuple(absences))
+
+
+def _find_cause(params: ChainParams, entry: TrainerEntry, height: int) -> str | None:
+    quiet_rounds = height - (entry.last_decided_height or entry.admitted_height)
+    if quiet_rounds <= 0:
+        return None
+    if entry.status is not Status.PRESENT:
+        return entry.status.name.lower() if entry.status.has_left else "deadline"
+    # A round that needs only a majority has no deadline to miss. ``missed`` alone would also count faulty updates.
+    return "unknown" if min(entry.missed, quiet_rounds) >= params.sync.liveness_rounds else None
+
+
+def read_attendance(reader: ChainReader, height: int) -> Attendance:
+    """Return which trainers take part at a stored block. If its state is not stored, this may replay the log.
+
+    **Raises** FlobcError if the block is invalid, or if its state is neither stored nor follows from the log.
+    """
+    if not height:
+        return Attendance(reader.genesis.trainers)
+    block = reader.require_block(height)
+    reader.light_client.require_certified(block.header, block.certificate)
+    stored = reader.state(block.header.state)
+    if stored is None and _has_all_trainers(reader, block):
+        return Attendance(reader.genesis.trainers)
+    core = decode_state(stored or encode(_replay(reader, height)), block.header.state)
+    return compute_attendance(reader.light_client.get_configuration(height + 1).params, core)
+
+
+def _has_all_trainers(reader: ChainReader, block: Block) -> bool:
+    """Return whether the members are those of the genesis, and each has an update in the block. This saves a replay."""
+    if reader.checkpoint is not None or block.header.configured_at or block.header.next_configuration:
+        return False
+    if {item.trainer for item in block.body.decisions} != set(reader.genesis.trainers):
+        return False
+    types = {record[0] for record in reader.records() if record}
+    return bool(types) and get_record_type(Join) not in types
+
+
+def _replay(reader: ChainReader, height: int) -> CoreState:
+    state = reader.begin()
+    if state.core.height == height:
+        return state.core
+    for step in fold_log(state, reader.records()):
+        if step.after.core.height == height:
+            return step.after.core
+    raise DataError(f"{reader.name} has neither the state nor the log of block {height}.")

@@ -1,0 +1,27 @@
+"""``flobc check-rule``: try whether validators on different machines would agree on a user's rule."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from flobc.cli.click_extensions import argument, command, option
+from flobc.cli.output import Console
+from flobc.config.value_types import choice, text
+from flobc.errors import FlobcError
+from flobc.ops import rule_check
+
+
+@command(example="check-rule mine:bulyan:f=2")
+@argument("rule", text("a rule", metavar="RULE"))
+@option("--kind", choice("aggregator", "trust", "sync"), "the parameter that the rule is for", default="aggregator")
+def check_rule(rule: str, kind: str, console: Console) -> None:
+    """Try whether a rule of your own gives the same bits in other processes, with threads, and on older processors.
+
+    RULE is module:object or file.py:object, with its arguments. Compare the fingerprint between the machines of all
+    validators.
+    """
+    found = rule_check.check_rule(rule, kind)
+    results = [(each, f"differs: {found.problems[each]}" if each in found.problems else "same") for each in found.tried]
+    console.answer(dataclasses.asdict(found), [("rule", found.name), *results, ("fingerprint", found.fingerprint)])
+    if found.problems:
+        raise FlobcError(f"The rule {rule} is not fit for validators on several machines; see docs/plugins.md.")

@@ -1,0 +1,190 @@
+"""The settings of a chain and of this machine, with every value filled in."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Literal, get_args
+
+from flobc.config.value_types import NO_SIZES, ValueType, choice, path, text
+from flobc.config.value_types import sizes as sizes_kind
+from flobc.errors import ParameterError
+from flobc.protocol.parameter_fields import declare, unless, validate_parameters, when
+from flobc.protocol.params import ChainParams
+from flobc.task_api.train_settings import TrainSettings
+
+Purpose = Literal["run", "simulation", "system"]
+"""What settings are for: all nodes in one process, the same with a simulated network, or separate services."""
+Clock = Literal["virtual", "wall"]
+Device = Literal["auto", "cpu", "cuda"]
+TaskNoise = Literal["secret", "seeded"]
+
+
+def _set(
+    group: str,
+    default: Any,
+    description: str,
+    kind: ValueType | None = None,
+    *,
+    node: bool = False,
+    **declared: Any,
+) -> Any:
+    """Return a declared field with the extra metadata that ``flobc.config.parameters.Parameter`` reads."""
+    notes = {"group": group, "kind": kind, "node": node}
+    return declare(default, description, notes=notes, **declared)
+
+
+_RUN = "federation"
+_DATA = "data"
+_MACHINE = "machine"
+_ENDLESS = "services run until flobc down"
+_OWN = "each service is configured on its machine"
+
+
+@dataclass(frozen=True)
+class ResolvedSettings:
+    """The value of every parameter. Only :mod:`flobc.preparation.resolve` makes and changes them.
+
+    ``sources`` says where each value came from, by parameter. Those that have their declared default are absent.
+    """
+
+    preset: str = _set(
+        "preset",
+        "default",
+        "set of defaults to start from; a task may suggest one",
+        text("a preset", metavar="NAME"),
+    )
+    task: str = _set(
+        _RUN,
+        "digits",
+        "a shipped task (flobc list tasks), or your own as mine.py or package.module:object",
+        text("a task", metavar="TASK"),
+    )
+    trainers: int = _set(
+        _RUN, 6, "number of trainers, each with its own shard of the data", minimum=1, maximum=1_000_000
+    )
+    validators: int = _set(_RUN, 4, "number of validators; 4 tolerate one faulty validator", minimum=1, maximum=10_000)
+    sizes: str = _set(
+        _RUN,
+        NO_SIZES,
+        "numbers of examples on which the members agree, one per trainer, such as 9000,500,500; they count in full, "
+        "while mere claims are truncated; 0: only claimed; shards: the true sizes, in a run or simulation",
+        sizes_kind(),
+        read_if=(when("weight_by", "examples"),),
+    )
+    rounds: int = _set(
+        _RUN,
+        10,
+        "number of blocks after which the run ends",
+        minimum=1,
+        node=True,
+    )
+    patience: int = _set(
+        _RUN,
+        0,
+        "end the run when the validators' median has not improved for this many rounds; 0: never",
+        node=True,
+        refused={"system": _ENDLESS},
+    )
+    monitor: str = _set(
+        _RUN,
+        "loss",
+        "the median that patience watches: loss, or the name of the chain's metric",
+        text("a metric", metavar="NAME"),
+        node=True,
+        read_if=(unless("patience", "0"),),
+        refused={"system": _ENDLESS},
+    )
+    seed: int = _set(_RUN, 0, "random seed; the same seed gives the same chain", maximum=2**63 - 1)
+    task_noise: TaskNoise = _set(
+        _RUN,
+        "secret",
+        "source of the random numbers that a task's own code draws in training; secret: others cannot compute them; "
+        "seeded: they follow from the seed, so the run is repeatable, but its noise protects nothing",
+        choices=get_args(TaskNoise),
+        refused={
+            "system": "each trainer derives them from its secret key",
+            "simulation": "a simulation follows from its seed",
+        },
+    )
+    params: ChainParams = field(default_factory=ChainParams)
+    dp_epsilon: float = _set(
+        "chain: differential privacy",
+        0.0,
+        "privacy budget of each trainer; the noise is chosen so that the budget lasts for all rounds; 0: no budget",
+        node=True,
+    )
+    partition: str = _set(
+        _DATA,
+        "iid",
+        "how to split the training data: iid, shared (each trainer gets all), dirichlet:0.5, label:2, quantity:0.5 or "
+        "groups (whole groups, see --partition-by)",
+        text("a scheme", metavar="SCHEME"),
+    )
+    validator_partition: str = _set(
+        _DATA,
+        "iid",
+        "how to split the validation data among the validators, by the same schemes; groups: each holds whole sites",
+        text("a scheme", metavar="SCHEME"),
+    )
+    training: TrainSettings = field(default_factory=TrainSettings)
+    attacks: tuple[str, ...] = _set(
+        "attacks",
+        (),
+        "attack by a share of the trainers, NAME:key=value@SHARE, such as gaussian:std=0.05@0.3; repeatable",
+        text("an attack such as sign_flip@0.3", metavar="SPEC"),
+        name="attack",
+    )
+    clock: Clock = _set(
+        _MACHINE,
+        "virtual",
+        "virtual: simulated time, reproducible; wall: real time and real deadlines",
+        choices=get_args(Clock),
+        refused={"system": "services use real time"},
+    )
+    device: str = _set(
+        _MACHINE, "cpu", "device that torch uses", choices=get_args(Device), node=True, refused={"system": _OWN}
+    )
+    data_directory: Path | None = _set(
+        _DATA, None, "directory of the data sets; FLOBC_DATA_DIR sets it too", path(), name="data_dir", node=True
+    )
+    chunk_size: int = _set(
+        _RUN, 0, "numbers per chunk of a model or an update; 0: as suits the codec", maximum=2**32 - 1, is_rare=True
+    )
+    track: tuple[str, ...] = _set(
+        _MACHINE,
+        (),
+        "send the metrics to tensorboard, mlflow or wandb, which must be installed; repeatable",
+        choice("tensorboard", "mlflow", "wandb"),
+        node=True,
+        refused={"system": "Prometheus collects the metrics of services"},
+    )
+    workers: int = _set(
+        _MACHINE,
+        0,
+        "number of threads; 0: one per core, if there is enough memory",
+        maximum=1_024,
+        node=True,
+        refused={"system": _OWN},
+    )
+    sources: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+
+    def __post_init__(self) -> None:
+        validate_parameters(self)
+        if self.dp_epsilon and not self.params.privacy.noise:
+            raise ParameterError(
+                "dp_epsilon",
+                f"No privacy budget holds for a chain without noise, so --dp-epsilon {self.dp_epsilon:g} cannot apply; "
+                "begin a new chain, and let its noise follow from the budget.",
+            )
+
+
+def describe_fault_tolerance(validators: int) -> str | None:
+    """Return a warning if the chain tolerates no faulty validator, else None (CHAIN-5)."""
+    from flobc.protocol.genesis import get_fault_tolerance  # noqa: PLC0415 - loads the library that signs
+
+    if get_fault_tolerance(validators):
+        return None
+    subject = "1 validator tolerates" if validators == 1 else f"{validators} validators tolerate"
+    return f"{subject} no failure: if a validator stops or lies, the chain stops. Use at least 4 to tolerate 1 failure."

@@ -1,1 +1,0 @@
-"""Settings and a task become a genesis and shards, and a model becomes files."""

@@ -1,0 +1,1 @@
+"""A certified model becomes a folder with its weights, its card and its proof."""

@@ -1,0 +1,178 @@
+"""Write the model card of an exported model: its chain, the chain's rules, privacy, results and contributions."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from flobc.analysis.absences import read_attendance
+from flobc.analysis.contribution import build_card_section
+from flobc.chain.block_checks import require_certified
+from flobc.chain.offchain_metadata import Annotations, StudySummary
+from flobc.chain.privacy_budget import read_spending
+from flobc.chain.readers import ChainReader
+from flobc.chain.summary import read_figures
+from flobc.data.task_uri import PREFIX, parse_data_name
+from flobc.errors import FlobcError
+from flobc.preparation.resolve import describe_params
+from flobc.protocol.params import PICO
+from flobc.studies.chain_study import read_annotations
+from flobc.text.formatting import build_table, show_count
+
+NO_TEST_SET = "it had no test set"
+_METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
+_MARKUP = re.compile(r"[!-+/:-@\[-`{-~]")
+"""ASCII punctuation except commas, hyphens and full stops. After a backslash, Markdown shows it as it is."""
+_RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
+
+
+def build_card(
+    reader: ChainReader, manifest: Mapping[str, Any], results: Sequence[Mapping[str, Any]] | str, begun: str
+) -> str:
+    """Return the card in Markdown. ``begun`` is the card that the model's library has written, or empty.
+
+    ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none.
+    **Raises** like ``build_card_section``.
+    """
+    annotations = read_annotations(reader)
+    metadata = _METADATA.match(begun)
+    start = metadata.end() if metadata else 0
+    opening = (
+        f"# Model of height {manifest['height']}\n\nThis model was trained with FLoBC on the chain "
+        f"`{manifest['chain']}`, whose task is `{manifest['task']}`. The file `flobc.json` contains its certificate. "
+        "Check this folder with `flobc verify`."
+    )
+    sections = (
+        begun[:start],
+        opening,
+        "" if annotations.study is None else _describe_study(reader, manifest["height"], annotations.study),
+        begun[start:],
+        _describe_outputs(manifest.get("encoding", {})),
+        _describe_results(results, manifest["task"]),
+        _describe_validation(reader, manifest["height"]),
+        _describe_rules(reader, manifest),
+        _describe_privacy(reader),
+        _describe_trainers(reader, manifest["height"], annotations),
+        build_card_section(reader, manifest["height"], annotations.names),
+    )
+    return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
+
+
+def _describe_study(reader: ChainReader, height: int, study: StudySummary) -> str:
+    purpose = _MARKUP.sub(r"\\\g<0>", study.purpose)
+    blocks, trained, used = _count_rounds(reader, height)
+    rows = [(item.name, item.roles, str(trained[item.trainer]), str(used[item.trainer])) for item in study.members]
+    paragraphs = [
+        "## Study",
+        f"This model is from the study {study.name} of the federation {study.federation}. The site {study.proposer} "
+        f"proposed it for this purpose: {purpose}",
+        f"These sites consented to its code and settings, each with its data set {study.dataset}. The table counts the "
+        f"{show_count(blocks, 'round')} whose blocks are in this folder.",
+        "\n".join(build_table(("site", "roles", "rounds trained", "rounds used"), rows)),
+        f"Invited, but not taking part: {', '.join(study.not_taking_part)}." if study.not_taking_part else "",
+        "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`.",
+    ]
+    return "\n\n".join(filter(None, paragraphs))
+
+
+def _count_rounds(reader: ChainReader, height: int) -> tuple[int, Counter[bytes], Counter[bytes]]:
+    """Return how many blocks lead up to ``height`` without a gap, and how often each trainer trained and was used."""
+    trained: Counter[bytes] = Counter()
+    used: Counter[bytes] = Counter()
+    number = height
+    while number >= reader.first and (block := reader.block(number)) is not None:
+        decisions = require_certified(reader.light_client, block, number).body.decisions
+        trained.update({item.trainer for item in decisions})
+        used.update({item.trainer for item in decisions if item.is_aggregated and not item.is_left_out})
+        number -= 1
+    return height - number, trained, used
+
+
+def _describe_outputs(encoding: Mapping[str, Any]) -> str:
+    label = encoding.get("label", encoding)
+    if "classes" in label:
+        return f"## Outputs\n\nThe classes are, in this order: {', '.join(label['classes'])}."
+    if "name" in label:
+        scale = f"Multiply it by {label.get('scale', 1.0)} and add {label.get('mean', 0.0)}"
+        return f"## Outputs\n\nThe output is standardised. {scale} to get {label['name']}."
+    return ""
+
+
+def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> str:
+    if isinstance(results, str):
+        return (
+            f"## Results\n\nThe export measured nothing, because {results}. Measure the model on new data with "
+            "`flobc model evaluate`."
+        )
+    opening = "The export measured this model on the run's test set. The chain does not certify them."
+    kind, _, options = task.partition(":")
+    if kind == PREFIX and parse_data_name(options).start_from:
+        opening += (
+            " The run started from an earlier model. If that model was trained on examples of this test set, the "
+            "results are too good."
+        )
+    table = "\n".join(build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results)))
+    return f"## Results\n\n{opening}\n\n{table}"
+
+
+def _describe_validation(reader: ChainReader, height: int) -> str:
+    if height >= reader.height:
+        return "The chain has no figures of this model, because only the next block states them."
+    try:
+        child = reader.require_block(height + 1)
+        reader.light_client.require_link(child.header, child.certificate, child.header.parent, height + 1)
+    except FlobcError:
+        return f"The export could not read block {height + 1}, which has the validators' figures of this model."
+    figures = ", ".join(f"{name} {_show(value)}" for name, value in read_figures(reader.genesis, child.header).items())
+    return f"Block {height + 1} certifies these medians of this model on the validators' data: {figures or 'none'}."
+
+
+def _show(value: Any) -> str:
+    if isinstance(value, float):
+        return f"{value:.4f}" if math.isfinite(value) else "-"
+    return str(value)
+
+
+def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
+    configuration = reader.find_configuration()
+    read = describe_params(configuration.params)
+    rules = [(name, value) for name, value in read.items() if name.partition(".")[0] in _RULES]
+    training = json.loads(configuration.training)
+    rules.append(("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)))
+    table = "\n".join(build_table(("parameter", "value"), rules))
+    return (
+        f"## Rules\n\nThe block needed the seals of {manifest['quorum']} of {len(manifest['validators'])} validators. "
+        f"At its newest block, the chain had these rules:\n\n{table}"
+    )
+
+
+def _describe_trainers(reader: ChainReader, height: int, annotations: Annotations) -> str:
+    try:
+        attendance = read_attendance(reader, height)
+    except FlobcError:
+        return f"## Trainers\n\nThe export could not read the state of block {height}, which says who took part."
+    opening = (
+        f"## Trainers\n\nAt block {height}, {attendance.taking_part} of {len(attendance.trainers)} trainers took part."
+    )
+    if not attendance.absences:
+        return opening
+    rows = [
+        (annotations.names.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
+        for item in attendance.absences
+    ]
+    table = "\n".join(build_table(("absent trainer", "updates", "cause"), rows))
+    return f"{opening} The model may be worse on data like that of the others.\n\n{table}"
+
+
+def _describe_privacy(reader: ChainReader) -> str:
+    spent = read_spending(reader)
+    if not spent:
+        return "## Privacy\n\nThe chain has no differential privacy, so the model may reveal training examples."
+    return (
+        f"## Privacy\n\nUp to block {reader.height}, each trainer spent at most epsilon {max(spent.values()):.4g} at "
+        f"delta {reader.genesis.params.privacy.delta / PICO:g} for each of its training examples."
+    )

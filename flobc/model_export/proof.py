@@ -1,0 +1,334 @@
+"""Write and verify the proof in an exported model's folder. This needs no network, task or torch (CHAIN-37).
+
+**Theory of operation.** The chain id fixes the genesis. Its validators certify the reconfigurations, and the validators
+in force certify the model's header. The header fixes the vector, and through its parents all earlier blocks. Vector
+and genesis fix the tensors. Nobody certifies the manifest, so what it says about the chain is computed again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.stores import decode_model
+from flobc.chain.block_checks import require_body, require_certified
+from flobc.chain.readers import ChainReader
+from flobc.chain.readers.base import STUDY
+from flobc.chain.run_directory import load_genesis_file, require_usable
+from flobc.chain.verification import require_chain_id
+from flobc.data.task_uri import ENCODING, format_encoding
+from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError
+from flobc.model_export.signature import SIGNATURE
+from flobc.model_export.tensor_files import WEIGHTS, TensorReport, compare_tensors
+from flobc.privacy.accountant import get_epsilon
+from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.certificates import extend, require_quorum
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
+from flobc.protocol.messages import Seal
+from flobc.protocol.quorum import get_quorum
+from flobc.studies.chain_study import read_study, validate_height, validate_trainers
+from flobc.studies.proof import StartedStudy, validate_configuration
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.task import Vector, compute_tensor_digest
+from flobc.user_code.importing import REQUIREMENTS
+
+MANIFEST = "flobc.json"
+VECTOR = "flobc.vector"
+BLOCKS = "flobc.blocks"
+GENESIS = "genesis"
+ABSENT = "absent_tensors"
+CONVERTED = "has_converted_tensors"
+"""The manifest's key that says that the model's library wrote other tensors than those of the chain."""
+_RULE = "CHAIN-37"
+_LENGTH_BYTES = 4
+
+
+@dataclass(frozen=True)
+class History:
+    """What the folder's blocks say.
+
+    Attributes:
+        heights: The heights of the blocks. They end with the model's.
+        trained: For each trainer, the number of these blocks with an update of it.
+        used: For each trainer, the number of these blocks in which its update entered the model.
+        epsilon: The greatest epsilon of a trainer's updates up to the model. None without noise, or if it is unknown.
+    """
+
+    heights: range
+    trained: Mapping[bytes, int]
+    used: Mapping[bytes, int]
+    epsilon: float | None
+
+
+@dataclass(frozen=True)
+class ModelReport:
+    """What a valid folder proves. The chain says nothing about the ``uncertified`` files."""
+
+    genesis: Genesis
+    height: int
+    reconfigurations: Reconfigurations
+    tensors: TensorReport
+    history: History
+    uncertified: tuple[str, ...]
+    study: StartedStudy | None
+
+
+def is_model_folder(path: Path) -> bool:
+    """Return whether this is the folder of an exported model, even an incomplete one."""
+    return (path / BLOCKS).is_file() or ((path / MANIFEST).is_file() and not (path / "blocks").is_dir())
+
+
+def write_blocks(reader: ChainReader, height: int, path: Path) -> None:
+    """Write the stored blocks that lead up to ``height`` without a gap. **Raises** VerificationError."""
+    with path.open("wb") as file:
+        for number in range(reader.first, height + 1):
+            block = reader.block(number)
+            if block is None:
+                file.seek(0)
+                file.truncate()
+                continue
+            data = encode(require_certified(reader.light_client, block, number))
+            file.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
+
+
+def write_study(study: StartedStudy, proof: bytes, folder: Path) -> None:
+    """Write the proof of a study, and readable copies of its code and schema."""
+    for name, content in {STUDY: proof, **_list_study_files(study)}.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(content)
+
+
+def _list_study_files(study: StartedStudy) -> dict[str, bytes]:
+    proposal = study.proposed.proposal
+    files = dict(proposal.files)
+    if proposal.requirements:
+        files[REQUIREMENTS] = "".join(f"{line}\n" for line in proposal.requirements).encode()
+    if proposal.schema:
+        files["schema.json"] = proposal.schema
+    return {f"study/{name}": content for name, content in files.items()}
+
+
+def hash_files(folder: Path) -> dict[str, str]:
+    """Return the SHA-256 of each file that a manifest lists. Hidden files belong to Git or to a model hub."""
+    digests = {}
+    for path in sorted(folder.rglob("*")):
+        name = path.relative_to(folder).as_posix()
+        if path.is_file() and name not in (MANIFEST, SIGNATURE) and not name.startswith("."):
+            with path.open("rb") as file:
+                digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
+    return digests
+
+
+def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: bytes | None = None) -> ModelReport:
+    """Verify an exported model's folder. Without either id, the folder's own genesis is trusted.
+
+    **Raises** VerificationError that names what is wrong or missing, and DataError if the genesis cannot be used.
+    """
+    genesis = require_usable(load_genesis_file(folder / GENESIS), str(folder))
+    require_chain_id(genesis, chain_id)
+    height = 0
+    try:
+        manifest, head, appointing = _read_manifest(folder)
+        height = 0 if head is None else head.header.height
+        known = extend(genesis, get_chain_id(genesis), (), (*appointing, *filter(None, [head])))
+        known = tuple(item for item in known if item.header.height < height)
+        _validate_claims(manifest, describe_model(genesis, head, known))
+        _validate_encoding(manifest, genesis)
+        tensors = _check_tensors(folder, genesis, manifest)
+        history = _read_history(folder, genesis, head, known)
+        study = _read_study(folder, genesis, federation_id)
+        if study is not None:
+            _validate_consented(study, height, known, history)
+        _validate_files(manifest["files"], hash_files(folder))
+    except (UsageError, OSError) as error:
+        raise VerificationError(height, _RULE, f"{str(error).partition(';')[0]}.") from error
+    if tensors is None:
+        raise IncompleteError(
+            height,
+            "complete verification",
+            f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
+            "cannot be compared with it; ask for the chain, and export the model yourself.",
+        )
+    proof = (GENESIS, VECTOR, BLOCKS, STUDY, *(() if study is None else _list_study_files(study)))
+    uncertified = tuple(name for name in manifest["files"] if name not in proof and not WEIGHTS.fullmatch(name))
+    return ModelReport(genesis, height, known, tensors, history, uncertified, study)
+
+
+def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> StartedStudy | None:
+    if not (folder / STUDY).is_file():
+        if federation_id is not None:
+            raise DataError(f"the folder has no {STUDY}, so nothing ties this model to a federation")
+        return None
+    study = read_study((folder / STUDY).read_bytes(), genesis, STUDY, federation_id)
+    agreed = _list_study_files(study)
+    present = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
+    for name in sorted({*agreed, *present}):
+        if name not in present or (folder / name).read_bytes() != agreed.get(name):
+            raise DataError(f"{name!r} is not the code or schema to which the sites consented")
+    return study
+
+
+def _validate_consented(study: StartedStudy, height: int, known: Reconfigurations, history: History) -> None:
+    """Check that the chain did no more than the sites consented to (STUDY-11)."""
+    validate_height(study, height)
+    for configuration in filter(None, (item.header.next_configuration for item in known)):
+        validate_configuration(study, configuration)
+    if known and known[0].header.height + 1 not in history.heights:
+        raise DataError(f"a plan may have added trainers, and {BLOCKS} lacks the blocks that would show it")
+    validate_trainers(study, history.trained)
+
+
+def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:
+    """Return the manifest, the model's header (None at height 0) and the reconfigurations, all unchecked."""
+    try:
+        manifest = json.loads((folder / MANIFEST).read_bytes())
+        manifest["files"] = {**manifest["files"]}
+        known = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
+        if manifest["header"] is None:
+            return manifest, None, known
+        header = decode(Header, bytes.fromhex(manifest["header"]))
+        digest = compute_header_digest(header)
+        seals = tuple(
+            Seal(
+                header.chain, bytes.fromhex(item["validator"]), header.height, digest, bytes.fromhex(item["signature"])
+            )
+            for item in manifest["certificate"]
+        )
+    except (ValueError, TypeError, KeyError, RecursionError, ProtocolError) as error:
+        raise DataError(f"{MANIFEST} is damaged ({error})") from error
+    return manifest, CertifiedHeader(header, seals), known
+
+
+def _validate_claims(manifest: Mapping[str, Any], proved: Mapping[str, Any]) -> None:
+    for name, value in proved.items():
+        if manifest.get(name) != value:
+            raise DataError(f"the field {name} of {MANIFEST} differs from the chain")
+
+
+def _validate_encoding(manifest: Mapping[str, Any], genesis: Genesis) -> None:
+    """Check the manifest's encoding, from which predictions take the columns and the names of the classes."""
+    agreed = next((tensor.digest for tensor in genesis.model.tensors if tensor.name == ENCODING), None)
+    if agreed and ENCODING in manifest:
+        data = format_encoding(manifest[ENCODING])
+        if compute_tensor_digest("uint8", (len(data),), data) != agreed:
+            raise DataError(f"the field {ENCODING} of {MANIFEST} differs from the chain")
+
+
+def _validate_files(listed: Mapping[str, str], actual: Mapping[str, str]) -> None:
+    for name in sorted({*listed, *actual}):
+        if name not in actual or listed.get(name) != actual[name]:
+            change = "removed" if name not in actual else "changed" if name in listed else "added"
+            raise DataError(f"the file {name!r} was {change} after the export")
+
+
+def _read_vector(folder: Path, genesis: Genesis, digest: str) -> Vector:
+    vector = decode_model((folder / VECTOR).read_bytes(), VECTOR)
+    if len(vector) != genesis.model.size or compute_model_digest(vector, genesis.model.chunk_size).hex() != digest:
+        raise DataError(f"{VECTOR} is not the certified model")
+    return vector
+
+
+def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> TensorReport | None:
+    """Check the vector, and the tensors in the files. Return None if the manifest says that these are converted."""
+    vector = _read_vector(folder, genesis, manifest["model_digest"])
+    if manifest.get(CONVERTED):
+        return None
+    report = compare_tensors(folder, genesis.model, vector)
+    if report.absent and list(report.absent) != manifest.get(ABSENT):
+        raise DataError(f"the frozen tensor {report.absent[0]!r} is missing in the files")
+    return report
+
+
+def _read_blocks(folder: Path) -> Iterator[Block]:
+    size_bytes = (folder / BLOCKS).stat().st_size
+    with (folder / BLOCKS).open("rb") as file:
+        while length := file.read(_LENGTH_BYTES):
+            try:
+                yield decode(Block, file.read(min(int.from_bytes(length, "big"), size_bytes)))
+            except ProtocolError as error:
+                raise DataError(f"{BLOCKS} is damaged ({error})") from error
+
+
+def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, known: Reconfigurations) -> History:
+    trained = Counter(dict.fromkeys(genesis.trainers, 0))
+    used: Counter[bytes] = Counter()
+    updates = 0
+    heights = range(0)
+    last = None
+    for block in _read_blocks(folder):
+        if last is not None and block.header.parent != compute_header_digest(last):
+            raise DataError(f"block {block.height} in {BLOCKS} does not follow block {last.height}")
+        require_quorum(genesis, known, block.header, block.certificate)
+        require_body(block)
+        last = block.header
+        heights = range(heights.start or block.height, block.height + 1)
+        trained.update({item.trainer for item in block.body.decisions})
+        used.update({item.trainer for item in block.body.decisions if item.is_aggregated and not item.is_left_out})
+        updates = max([updates, *(header.updates for header in block.body.headers)])
+    if last is not None and (head is None or last != head.header):
+        raise DataError(f"{BLOCKS} does not end with the model's block")
+    # An update states how many came before it, so deleted blocks matter only for trainers without a later update.
+    has_everyone = genesis.params.admission.mode == "allowlist" and not known and all(trained.values())
+    is_known = head is None or 1 in heights or has_everyone
+    return History(heights, trained, used, get_epsilon(genesis.params.privacy, updates) if is_known else None)
+
+
+def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Reconfigurations) -> dict[str, Any]:
+    """Return the fields of a manifest that follow from the chain. ``block`` is None for the first model."""
+    height = 0 if block is None else block.header.height
+    validators = genesis.validators if block is None else block.header.validators
+    return {
+        "format": "flobc-model",
+        "version": 1,
+        "task": genesis.task,
+        "chain": get_chain_id(genesis).hex(),
+        "height": height,
+        "model_digest": (genesis.initial_model if block is None else block.header.model).hex(),
+        "header_digest": None if block is None else compute_header_digest(block.header).hex(),
+        "header": None if block is None else encode(block.header).hex(),
+        "header_fields": None if block is None else _describe_header(block.header),
+        "quorum": get_quorum(len(validators)),
+        "validators": [key.hex() for key in validators],
+        "configured_at": 0 if block is None else block.header.configured_at,
+        "reconfigurations": [encode(item).hex() for item in known if item.header.height < height],
+        "trainers": [key.hex() for key in genesis.trainers],
+        "certificate": [
+            {"validator": seal.validator.hex(), "signature": seal.signature.hex()}
+            for seal in (() if block is None else block.certificate)
+        ],
+        "chunk_size": genesis.model.chunk_size,
+        "tensors": [
+            {
+                "name": tensor.name,
+                "shape": list(tensor.shape),
+                "dtype": tensor.dtype,
+                "kind": tensor.kind,
+                "coordinates": [start, stop],
+            }
+            for tensor, start, stop in place_tensors(genesis.model.tensors)
+        ],
+        "frozen_tensors": [
+            {"name": each.name, "shape": list(each.shape), "dtype": each.dtype, "sha256": each.digest.hex()}
+            for each in genesis.model.tensors
+            if each.kind == "frozen"
+        ],
+    }
+
+
+def _describe_header(header: Header) -> dict[str, Any]:
+    return {
+        "parent": header.parent.hex(),
+        "closing_position": header.closing_position,
+        "log_digest": header.log_digest.hex(),
+        "decisions_root": header.decisions_root.hex(),
+        "passes_root": header.passes_root.hex(),
+        "backstop": header.backstop.name.lower(),
+        "state": header.state.hex(),
+        "model": header.model.hex(),
+    }

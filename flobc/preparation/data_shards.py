@@ -1,0 +1,264 @@
+"""Load the data of a chain's nodes. Every node divides the same data set in the same way, and keeps its own part."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.data.partitioning import BY_LABELS, assign_indices, parse_scheme, read_labels
+from flobc.data.party_files import find_nonfinite_value
+from flobc.errors import UsageError
+from flobc.node.seeds import derive_seed
+from flobc.task_api.capabilities import NotingTask, PartitionedTask, has_capability
+from flobc.task_api.task import DataSource, Examples, Splits, Task, Vector
+
+_SHOWN_GROUPS = 20
+
+
+class LazyShards(Sequence[Examples]):
+    """Training or validation data, divided into shards. To save memory, a shard is copied only when it is accessed.
+
+    All who use a shard at the same time get the same copy.
+
+    ``groups`` lists the groups in each shard. It is empty for schemes that do not divide the data by groups.
+    """
+
+    def __init__(
+        self,
+        examples: Examples,
+        shards: int,
+        partition: str,
+        seed: int,
+        groups: npt.NDArray[np.str_] | None = None,
+    ) -> None:
+        scheme = parse_scheme(partition)
+        self._examples = examples
+        self.scheme = scheme
+        self._rows = assign_indices(read_labels(examples, scheme), shards, scheme, seed, groups)
+        self._copies: WeakValueDictionary[int, Examples] = WeakValueDictionary()
+        by_group = groups is not None and scheme.name == "groups"
+        self.groups = (
+            [np.unique(groups[rows]).tolist() for rows in self._rows] if by_group and groups is not None else []
+        )
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
+        if self.scheme.name == "shared":
+            return self._examples
+        shard = self._copies.get(index)
+        if shard is None:
+            shard = self._copies[index] = self._examples[self._rows[index]]
+        return shard
+
+    def find_nonfinite_value(self, index: int) -> str | None:
+        """Return the place of a value in a shard that is not finite, or None. Rows are counted in the whole data."""
+        return find_nonfinite_value(self._examples, self._rows[index])
+
+
+@dataclass(frozen=True)
+class Shards:
+    """The data of each trainer and validator. No node on the chain sees ``test``.
+
+    ``splits`` is the whole data set, unless the task divides its data itself.
+    """
+
+    trainers: Sequence[Examples]
+    validators: Sequence[Examples]
+    test: Examples
+    test_groups: npt.NDArray[np.str_] | None = None
+    splits: Splits | None = None
+
+    def describe(self, task: Task) -> list[str]:
+        """Return sentences about the data: how the task read it, and which trainer has which groups of it."""
+        notes = list(task.notes) if has_capability(task, NotingTask) else []
+        groups = _describe_groups("trainer", self.trainers) + _describe_groups("validator", self.validators)
+        if groups:
+            is_alike = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
+            rest = "Validators and test have" if is_alike else "The test set has"
+            trained = self.trainers.groups if isinstance(self.trainers, LazyShards) else []
+            tested = self.test_groups
+            is_everywhere = tested is None or all(np.isin(names, tested).all() for names in trained)
+            parts = f"{rest} a part of every group" if is_everywhere else "The test set lacks some of these groups"
+            notes.append(f"whole groups: {'; '.join(groups)}. {parts}")
+        return notes
+
+    def measure_sites(self, task: Task, vector: Vector) -> list[float] | None:
+        """Return a model's accuracy, from 0 to 1, on test data that is distributed like each trainer's shard.
+
+        With whole groups, these are the test examples of the trainer's groups. If the scheme divides by labels, the
+        accuracy of each class is weighted by the class's frequency in the shard. With all other schemes, every shard is
+        a sample of the same data, so it is the whole test set. The result is None if the task divides its data itself,
+        or if the test set lacks the groups or classes. An accuracy is NaN if the task reports none.
+        """
+        trainers = self.trainers
+        test = self.test
+        if not isinstance(trainers, LazyShards):
+            return None
+        if trainers.scheme.name == "groups":
+            if self.test_groups is None:
+                return None
+            rows = [np.flatnonzero(np.isin(self.test_groups, names)) for names in trainers.groups]
+            return [task.evaluate(vector, test[each]).accuracy for each in rows] if all(map(len, rows)) else None
+        if trainers.scheme.name not in BY_LABELS:
+            return [task.evaluate(vector, test).accuracy] * len(trainers)
+        if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":
+            return None
+        classes = np.unique(test.labels)
+        counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in trainers])  # (trainers, classes)
+        if not counts.sum(axis=1).all():
+            return None
+        by_class = [task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes]
+        return [float(np.average(by_class, weights=row)) for row in counts]
+
+
+def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
+    groups = shards.groups if isinstance(shards, LazyShards) else []
+    shown = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
+    return shown + ["..."] * (len(groups) > _SHOWN_GROUPS)
+
+
+@dataclass(frozen=True)
+class ShardAssignment:
+    """Says which shard belongs to a node that runs in its own process.
+
+    Every node divides the data set into the same ``shards`` parts, and keeps only part ``index``, counted from 0.
+    """
+
+    index: int
+    shards: int
+    partition: str
+    seed: int
+    data_directory: Path | None
+    validator_partition: str = "iid"
+
+
+def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:
+    """Return the shards of ``count`` consecutive trainers, starting with the shard ``assignment``.
+
+    In a run in one process, these trainers get the same shards. After the last shard, the first one is used again.
+    """
+    if has_capability(task, PartitionedTask):
+        train = _load_partitions(task, assignment).train
+        return [_get_partition(train, index) for index in range(assignment.index, assignment.index + count)]
+    dealt = _load_dealt_training(task, assignment)
+    return [dealt[index % assignment.shards] for index in range(assignment.index, assignment.index + count)]
+
+
+def find_nonfinite_training_value(task: Task, assignment: ShardAssignment, ahead: int) -> str | None:
+    """Return the place of a value in a trainer's data that is not finite, or None if all values are finite.
+
+    The trainer's shard is the one ``ahead`` positions after ``assignment``. The data is loaded again for this check.
+    """
+    if has_capability(task, PartitionedTask):
+        return None  # only the task can read its data
+    gap = _load_dealt_training(task, assignment).find_nonfinite_value((assignment.index + ahead) % assignment.shards)
+    return None if gap is None else f"the training data's {gap}"
+
+
+def find_nonfinite_validation_value(task: Task, assignment: ShardAssignment, trainers: int) -> str | None:
+    """Return where a validator's shard contains an infinite or missing value, or None if it contains none.
+
+    This loads the data again.
+    """
+    gap = find_nonfinite_value(load_validation_shard(task, assignment, trainers))
+    return None if gap is None else f"its shard's {gap}"
+
+
+def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int) -> Examples:
+    """Return a validator's shard. The validator also gets this shard in a run in one process.
+
+    ``trainers`` is the number of trainers in the genesis.
+    """
+    if has_capability(task, PartitionedTask):
+        partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
+        return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
+    splits = _load_splits(task, assignment.data_directory, assignment.seed)
+    return _deal_validation(splits, assignment.shards, assignment.validator_partition, assignment.seed)[
+        assignment.index
+    ]
+
+
+def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
+    """Load the data set and divide its training and validation data by their partition schemes.
+
+    **Raises** DataError if the data is missing or too small for this number of nodes.
+    """
+    if has_capability(task, PartitionedTask):
+        assignment = ShardAssignment(
+            0,
+            settings.trainers,
+            settings.partition,
+            settings.seed,
+            settings.data_directory,
+            settings.validator_partition,
+        )
+        splits = _load_partitions(task, assignment)
+        return Shards(
+            [_get_partition(splits.train, index) for index in range(settings.trainers)],
+            [_get_partition(splits.validation, index) for index in range(settings.validators)],
+            splits.test,
+        )
+    splits = _load_splits(task, settings.data_directory, settings.seed)
+    return Shards(
+        _deal_training(splits, settings.trainers, settings.partition, settings.seed),
+        _deal_validation(splits, settings.validators, settings.validator_partition, settings.seed),
+        splits.test,
+        splits.test_groups,
+        splits,
+    )
+
+
+def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:
+    for partition in (assignment.partition, assignment.validator_partition):
+        if parse_scheme(partition).name != "iid":
+            raise UsageError(f"This task divides its data itself, so it takes no partition {partition}; leave it out.")
+    return task.load_partitions(find_source(assignment.data_directory, assignment.seed), assignment.shards)
+
+
+def _get_partition(examples: Examples, index: int) -> Examples:
+    index %= len(examples)
+    return examples[index : index + 1]
+
+
+def _load_splits(task: Task, directory: Path | None, seed: int) -> Splits:
+    return task.load(find_source(directory, seed))
+
+
+def find_source(directory: Path | None, seed: int) -> DataSource:
+    """Return the data source of a chain with this seed."""
+    return DataSource(directory, seed=derive_seed(seed, "data"))
+
+
+def _load_dealt_training(task: Task, assignment: ShardAssignment) -> LazyShards:
+    splits = _load_splits(task, assignment.data_directory, assignment.seed)
+    return _deal_training(splits, assignment.shards, assignment.partition, assignment.seed)
+
+
+def _deal_training(splits: Splits, shards: int, partition: str, seed: int) -> LazyShards:
+    return LazyShards(splits.train, shards, partition, derive_seed(seed, "train shards"), splits.groups)
+
+
+def _deal_validation(splits: Splits, shards: int, partition: str, seed: int) -> LazyShards:
+    groups = splits.validation_groups
+    count = 0 if groups is None else len(np.unique(groups))
+    if partition == "groups" and count < shards:
+        raise UsageError(
+            f"With --validator-partition groups, each of the {shards} validators needs a group, but the validation "
+            f"data has {count}; use fewer validators, --partition-by for a table, or validation_groups in your own "
+            "Splits."
+        )
+    try:
+        return LazyShards(splits.validation, shards, partition, derive_seed(seed, "validation shards"), groups)
+    except UsageError as error:
+        if partition == "iid":
+            raise
+        raise UsageError(f"--validator-partition {partition} does not fit the validation data: {error}") from error

@@ -1,0 +1,228 @@
+"""Create a chain's genesis. In a sandbox, also derive all keys from one seed."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from flobc.chain.seeded_keys import derive_identity
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import NO_SIZES, SHARD_SIZES
+from flobc.data.task_uri import ENCODING
+from flobc.errors import UsageError
+from flobc.node.seeds import derive_seed
+from flobc.numerics.flat_vectors import check_model
+from flobc.preparation.data_shards import build_shards, find_source
+from flobc.preparation.presets import WARNINGS
+from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
+from flobc.privacy.dp_sgd import require_gradients
+from flobc.protocol.chain_metric import validate_metric
+from flobc.protocol.consensus.sampling import count_sample
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_codec, validate_sizes
+from flobc.protocol.identity import Identity
+from flobc.protocol.params import ChainParams, set_sizes
+from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.task_api.calls import get_chain_metric
+from flobc.task_api.capabilities import DataDependentTask, has_capability
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_spec import build_layout, build_model_spec
+from flobc.task_api.task import Task, Vector
+from flobc.task_api.train_settings import (
+    TrainSettings,
+    decode_train_settings,
+    encode_train_settings,
+)
+from flobc.tasks.task_code import compute_code_digest
+
+FEWEST_HIDING = 3
+"""Of fewer updates, each trainer can compute the others from the public models."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Federation:
+    """The data from which a run in one process creates its nodes."""
+
+    task: Task
+    settings: ResolvedSettings
+    genesis: Genesis
+    initial_model: Vector
+    trainers: tuple[Identity, ...]
+    validators: tuple[Identity, ...]
+
+
+def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
+    """Return the trainers' and the validators' keys of a sandbox, derived from its seed."""
+    trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
+    validators = tuple(derive_identity(settings.seed, "validator", index) for index in range(settings.validators))
+    return trainers, validators
+
+
+def build_federation(
+    settings: ResolvedSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
+) -> Federation:
+    """Return the data from which a run in one process creates its nodes.
+
+    ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed.
+
+    **Raises** UsageError if no chain can run with these parameters.
+    """
+    trainers, validators = keys or derive_identities(settings)
+    members = [key.public_key for key in trainers], [key.public_key for key in validators]
+    genesis, initial = build_genesis(settings, task, *members, list_sizes(settings, task, trainers))
+    warn_of_single_step(settings.training, settings.params)
+    return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
+
+
+def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
+    """Warn if updates are plain gradients."""
+    if training.steps == 1 and not params.privacy.noise:
+        logger.warning(
+            "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
+            "some of them. For private data, use more steps, or --dp-epsilon (docs/leakage.md)."
+        )
+
+
+def list_sizes(settings: ResolvedSettings, task: Task, trainers: Sequence[Identity]) -> dict[bytes, int]:
+    """Return the sizes that the settings give to the trainers, by public key. ``trainers`` are in their own order."""
+    if settings.sizes == NO_SIZES:
+        return {}
+    is_measured = settings.sizes == SHARD_SIZES
+    sizes = map(len, build_shards(settings, task).trainers) if is_measured else map(int, settings.sizes.split(","))
+    return {key.public_key: size for key, size in zip(trainers, sizes, strict=True)}
+
+
+def build_genesis(
+    settings: ResolvedSettings,
+    task: Task,
+    trainers: Iterable[bytes],
+    validators: Iterable[bytes],
+    sizes: Mapping[bytes, int] | None = None,
+) -> tuple[Genesis, Vector]:
+    """Return the genesis for these public keys and agreed sizes, and the first model.
+
+    **Shapes**: (D,). **Raises** UsageError if the settings do not fit the model.
+    """
+    if has_capability(task, DataDependentTask):
+        task.describe_with(find_source(settings.data_directory, settings.seed))
+    if settings.params.privacy.noise:
+        require_gradients(task)
+    spec = build_model_spec(task.model_info(), CHUNK_SIZE)
+    rate = settings.training.learning_rate
+    settings = fit_to_model(settings, task, spec)
+    if settings.training.learning_rate != rate:
+        logger.warning(
+            "The chain has the learning rate %g of the model's own optimizer, not the task's %g; to choose another, "
+            "use --learning-rate.",
+            settings.training.learning_rate,
+            rate,
+        )
+    params = set_sizes(settings.params, sizes or {})
+    validate_codec(params)  # now, so that nothing is written for a chain that cannot run
+    validate_sizes(params, "genesis")
+    spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
+    initial = compute_first_model(task, spec, settings.seed)
+    genesis = Genesis(
+        version=PROTOCOL_VERSION,
+        name=task.name,
+        task=settings.task,
+        training=encode_train_settings(settings.training),
+        salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
+        model=spec,
+        initial_model=compute_model_digest(initial, spec.chunk_size),
+        validators=tuple(sorted(validators)),
+        trainers=tuple(sorted(trainers)),
+        params=params,
+        code=compute_code_digest(settings.task),
+        metric=get_chain_metric(task),
+    )
+    validate_metric(genesis.metric)
+    _warn_of_small_samples(params, len(genesis.trainers))
+    if not params.privacy.noise:
+        _warn_of_embeddings(task.model_info().embeddings)
+    if settings.preset in WARNINGS:
+        logger.warning("%s", WARNINGS[settings.preset])
+    return genesis, initial
+
+
+def _warn_of_embeddings(names: Sequence[str]) -> None:
+    if names:
+        logger.warning(
+            "The public models reveal which words or ids occur in the training data, because embeddings are trained "
+            "(%s). For private data, freeze them (--tune lora, or requires_grad_(False) in a task), or use "
+            "--dp-epsilon (docs/leakage.md).",
+            ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
+        )
+
+
+def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:
+    drawn = count_sample(params.sync, trainers)
+    if params.payloads == "encrypted" and drawn < min(FEWEST_HIDING, trainers):
+        logger.warning(
+            "Each round draws only %d of the %d trainers, so the models reveal single updates although these are "
+            "encrypted; raise --participation, or set --min-updates %d.",
+            drawn,
+            trainers,
+            FEWEST_HIDING,
+        )
+
+
+def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
+    """Return the genesis with a privacy budget for all trainers that choose none themselves (PRIV-17)."""
+    training = encode_train_settings(decode_train_settings(genesis.training), epsilon)
+    return dataclasses.replace(genesis, training=training)
+
+
+def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
+    """Return the first model of a chain with this seed. **Shapes**: (D,)."""
+    return check_model(task.initial_vector(derive_seed(seed, "model")), build_layout(spec))
+
+
+def validate_same_model(task: Task, genesis: Genesis) -> None:
+    """Check that a task's model is the same as the chain's, including frozen tensors (CHAIN-19).
+
+    **Raises** UsageError that names the first different tensor.
+    """
+    ours = build_model_spec(task.model_info(), genesis.model.chunk_size).tensors
+    theirs = genesis.model.tensors
+    if ours == theirs:
+        return
+    for mine, other in zip(ours, theirs, strict=False):
+        if mine.name != other.name:
+            break
+        if mine.name == ENCODING and mine != other:
+            raise UsageError(
+                f"The data of {task.name} is encoded differently here than on the chain: it has changed, or belongs to "
+                "another party. Use the data or schema with which the chain was created, or begin a new chain from "
+                "its exported model with --start-from (docs/data.md)."
+            )
+        if dataclasses.replace(mine, digest=other.digest) == other:
+            if mine.digest == other.digest:
+                continue
+            raise UsageError(
+                f"The frozen tensor {mine.name} of {task.name} has other values here than on the chain; use the "
+                "weights with which the chain was created."
+            )
+        if (
+            "frozen" in (mine.kind, other.kind)
+            and dataclasses.replace(mine, kind=other.kind, digest=other.digest) == other
+        ):
+            party = "this party" if mine.kind == "frozen" else "the maker of the genesis"
+            raise UsageError(
+                f"The tensor {mine.name} of {task.name} is of kind {mine.kind} here, but {other.kind} on the chain. "
+                f"The kind comes from a trial training step, which needs examples. Check that {party} had "
+                "examples. If so, the two models differ."
+            )
+        raise UsageError(
+            f"The tensor {mine.name} of {task.name} is {_describe(mine)} here, but {_describe(other)} on the chain; "
+            "use the model with which the chain was created."
+        )
+    raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
+
+
+def _describe(tensor: TensorSpec) -> str:
+    return f"{tensor.dtype} of shape {tensor.shape}, kind {tensor.kind}"

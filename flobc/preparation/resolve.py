@@ -1,0 +1,549 @@
+"""Turn what a user asks for into the settings of a chain. Every way in calls ``resolve``.
+
+**Theory of operation.** A way in (command line, Python, scenario, experiment, load plan, chart) only collects the
+values that the user gave. ``resolve`` then fills in all others, always in this order; a later step wins:
+
+1. the declared defaults, and the task's own training settings;
+2. the preset;
+3. the task's suggestions;
+4. the user's values;
+5. values that follow from these, such as the noise for a privacy budget. They never replace a value of the user.
+
+A stored run takes the place of the steps 1 to 3 and 5, and the user may change only what concerns no other node, or how
+trainers train. Last, every value of the user must be one that something reads, so a request is applied as a whole or
+refused. Each value keeps its source.
+
+The codec ``auto`` needs the model's size, which may need data. So ``fit_to_model`` settles it for the genesis.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_no_simulation
+from flobc.chain.seeded_keys import derive_operator
+from flobc.config.directories import get_data_directory
+from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
+from flobc.config.run_parameters import Purpose, ResolvedSettings
+from flobc.config.value_types import NO_SIZES, SHARD_SIZES
+from flobc.data.partitioning import parse_scheme
+from flobc.data.task_uri import validate_paths
+from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
+from flobc.preparation import privacy_defaults
+from flobc.preparation.presets import ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
+from flobc.protocol.configuration import Configuration
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import ModelSpec
+from flobc.protocol.params import AUTO, COORDINATE_RULES, RULES, ChainParams, get_sizes
+from flobc.task_api.capabilities import (
+    LoopDeclaringTask,
+    PartitionedTask,
+    SuggestingTask,
+    Suggestions,
+    has_capability,
+    validate_capabilities,
+)
+from flobc.task_api.task import Task
+from flobc.task_api.train_settings import TrainSettings, decode_train_settings
+from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code, warn_of_other_versions
+from flobc.text.did_you_mean import suggest
+from flobc.text.formatting import show_count
+from flobc.user_code.plugins import load_own_rules, pin_rule
+
+DEFAULT = "default"
+TASK = "the task"
+GIVEN = "given"
+_MODEL = "follows from the model"
+_ROUNDS = "follows from --rounds"
+"""Five of the sources of a value."""
+
+COMPRESS_FROM = 500_000
+"""From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
+CHUNK_SIZE = 2**17
+SPARSE_CHUNK_SIZE = 2**19
+"""Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
+_LENGTHS = ("epochs", "steps")
+"""These exclude each other, so a value for one removes the other."""
+
+
+class Resolution(NamedTuple):
+    """The result of ``resolve``: the settings, and the task that they are for."""
+
+    settings: ResolvedSettings
+    task: Task
+
+
+def resolve(
+    given: Given,
+    task: Task | None = None,
+    directory: Path | None = None,
+    purpose: Purpose = "run",
+    in_force: Configuration | None = None,
+) -> Resolution:
+    """Return the settings for a request, and its task. This loads no data and writes nothing.
+
+    Args:
+        given: The values that the user gave, by parameter.
+        task: The task, if the caller has it as an object. Otherwise the parameter ``task`` names it.
+        directory: If it holds a chain, the request continues this chain.
+        purpose: What the settings are for. Some parameters serve only one purpose.
+        in_force: The stored chain's validators and params, if a plan may have replaced those of its genesis.
+
+    **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
+    DataError if the stored chain is damaged.
+
+    Examples:
+        >>> settings, _ = resolve(read_values({"task": "synthetic", "dp_epsilon": 1.0}))
+        >>> settings.params.privacy.noise > 0, settings.sources["dp_noise_multiplier"]
+        (True, 'follows from --dp-epsilon')
+    """
+    asked = _read_request(given, purpose) | ({} if task is None else {"task": task.name})
+    if purpose == "system":
+        validate_paths(asked.get("task", ""))  # now, because its nodes would refuse to start
+    if directory is not None and is_run_directory(directory):
+        validate_no_simulation(directory)
+        genesis = load_genesis(directory)
+        stored = load_settings(directory, genesis.params)
+        if in_force is not None:
+            stored = _apply_configuration(stored, genesis.params, in_force)
+        values = _continue(stored, asked, task, directory, purpose)
+        load_own_rules(genesis.params)
+        if task is None:
+            validate_same_code(stored.task, genesis.code)
+            task = _load_task(stored.task)
+        _ask_task(task, stored.trainers, asked)
+    else:
+        stored = ResolvedSettings()
+        values, task = _begin(asked, task, purpose)
+    return Resolution(_finish(stored, values, asked, purpose), task)
+
+
+def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
+    """Return the settings with which a stored run would continue, without importing the code that it names.
+
+    So unlike ``resolve``, this does not notice a value that the task ignores. **Raises** like ``resolve``.
+    """
+    asked = _read_request(given, "run")
+    validate_no_simulation(directory)
+    genesis = load_genesis(directory)
+    stored = load_settings(directory, genesis.params)
+    settings = _finish(stored, _continue(stored, asked, None, directory, "run"), asked, "run")
+    sources = {"codec": _MODEL, "chunk_size": _MODEL, **settings.sources}
+    return dataclasses.replace(settings, chunk_size=genesis.model.chunk_size, sources=sources)
+
+
+def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
+    """Return the user's values as a chain holds them. **Raises** ParameterError if one does not serve the purpose."""
+    asked = _expand(given)
+    for name in asked:
+        if reason := PARAMETERS[name].declared.refused.get(purpose):
+            raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
+    return asked
+
+
+def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
+    """Return the values as settings. **Raises** ParameterError if one has no effect, or the budget is too small."""
+    _require_read(values, asked)
+    if purpose != "system" or "rounds" in asked:  # otherwise services train until their budget is spent
+        privacy_defaults.validate_budget(values.by_name)
+    settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
+    if purpose == "simulation" and settings.params.admission.mode == "invite":
+        settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
+    return settings
+
+
+def _expand(given: Given) -> dict[str, Any]:
+    """Return the values as a chain holds them: a shipped rule's arguments apart, a plug-in with its code's digest."""
+    values = expand_arguments(given)
+    for name, value in values.items():
+        declared = PARAMETERS[name].declared
+        if declared.takes_plugin and value not in declared.choices:
+            try:
+                values[name] = pin_rule(value)
+            except UsageError as error:
+                raise ParameterError(name, str(error)) from error
+    return values
+
+
+class _Values:
+    """The value of every parameter ``by_name``, and the ``sources`` of those that are not the declared default."""
+
+    def __init__(self, settings: ResolvedSettings) -> None:
+        self.by_name = {name: item.get(settings) for name, item in PARAMETERS.items()}
+        self.sources = dict(settings.sources)
+
+    def apply(self, values: Given, source: str) -> None:
+        """Set the values. A rule that replaces another one first brings its own."""
+        for name, value in values.items():
+            if value != self.by_name[name]:
+                self._set(_list_implied(name, value), f"follows from {PARAMETERS[name].flag} {value}")
+        if any(name in values for name in _LENGTHS):
+            self._set(dict.fromkeys(_LENGTHS), source)
+        self._set(values, source)
+
+    def _set(self, values: Given, source: str) -> None:
+        self.by_name.update(values)
+        self.sources.update(dict.fromkeys(values, source))
+
+
+def _list_implied(name: str, rule: Any) -> dict[str, Any]:
+    """Return the values that come with the choice of a rule: the defaults of its arguments, and those of IMPLIED."""
+    names = {other for (owner, _), values in IMPLIED.items() if owner == name for other in values}
+    names.update(item.name for item in PARAMETERS[name].list_arguments(rule).values())
+    defaults = {other: PARAMETERS[other].default for other in sorted(names)}
+    return {**defaults, **read_values(IMPLIED.get((name, rule), {}))}
+
+
+def _read_preset(name: str) -> Given:
+    if name not in PRESETS:
+        near = suggest(name, PRESETS)
+        raise ParameterError("preset", f"There is no preset {name!r}{near} Use one of {', '.join(PRESETS)}.")
+    return expand_arguments(read_values(PRESETS[name]))
+
+
+def list_preset_values(name: str) -> dict[str, Any]:
+    """Return the value of each parameter in a preset. It is None where the task's own training settings apply."""
+    values = _Values(ResolvedSettings())
+    values.by_name.update(dict.fromkeys(name for name, item in PARAMETERS.items() if item.group == TRAINING))
+    values.apply({**_read_preset(name), "preset": name}, name)
+    return values.by_name
+
+
+def _load_task(name: str) -> Task:
+    try:
+        warn_of_other_versions(name)
+        return get_task(name)
+    except (DataError, MissingExtraError):
+        raise
+    except UsageError as error:
+        raise ParameterError("task", str(error)) from error
+
+
+def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
+    """Return the values of a new chain, and its task."""
+    values = _Values(ResolvedSettings())
+    known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
+    if task is None and _is_private(known) and "task" in asked:
+        asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
+    task = _load_task(asked.get("task", known["task"])) if task is None else task
+    suggested = _ask_task(task, known["trainers"], asked)
+    preset = asked.get("preset") or suggested.get("preset", DEFAULT)
+    if preset not in ADAPTABLE:  # it keeps its own rules, but must not take privacy away
+        kept = (name for name in suggested if name.startswith("dp_") or not PARAMETERS[name].is_of_chain)
+        suggested = {name: suggested[name] for name in kept}
+    values.apply(_list_training(task), TASK)
+    values.apply(_read_preset(preset), f"preset {preset}")
+    values.apply(suggested, TASK)
+    values.apply(asked, GIVEN)
+    has_end = purpose != "system" or "rounds" in asked
+    if not has_end:
+        _require_no_end({name: suggested[name] for name in suggested if name.startswith("dp_")} | asked)
+    for derived, source in _derive(values.by_name, asked, has_end=has_end):
+        values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
+    _validate_combination(values.by_name, asked, purpose)
+    if values.by_name["codec"] == AUTO:
+        values.sources["codec"] = _MODEL  # the genesis will hold only the result
+    return values, task
+
+
+def _is_private(values: Given) -> bool:
+    return bool(values["dp_epsilon"] or values["dp_noise_multiplier"])
+
+
+def _list_training(task: Task) -> dict[str, Any]:
+    return {name: getattr(task.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING}
+
+
+def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
+    """Return the task's suggestions. **Raises** ParameterError if the task ignores a value of the user."""
+    validate_capabilities(task)
+    suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
+    unread = dict(suggestions.unread)
+    if has_capability(task, PartitionedTask):
+        unread |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
+        if asked.get("sizes") == SHARD_SIZES:
+            raise ParameterError(
+                "sizes", f"{task.name} divides its data itself; give --sizes a number for each trainer."
+            )
+    for name in asked:
+        if name in unread:
+            flag = PARAMETERS[name].flag
+            raise ParameterError(name, f"{flag} has no effect on {task.name}, because {unread[name]}; leave it out.")
+    try:
+        return _expand(read_values(suggestions.values))
+    except UsageError as error:
+        raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
+
+
+def _require_no_end(asked: Given) -> None:
+    """Check that nothing depends on the last round of a system, which may run for ever. **Raises** ParameterError."""
+    if asked.get("dp_epsilon") and not asked.get("dp_noise_multiplier"):
+        raise ParameterError(
+            "dp_epsilon",
+            "--dp-epsilon needs --rounds, because the noise depends on the number of rounds for which the budget must "
+            "last.",
+        )
+    if asked.get("schedule", "constant") != "constant" and "schedule_rounds" not in asked:
+        raise ParameterError("schedule", f"--schedule {asked['schedule']} needs --schedule-rounds or --rounds.")
+
+
+def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Given, str]]:
+    """Yield the values that follow from others, each time with what they follow from."""
+    yield {"data_dir": get_data_directory()}, "the environment"
+    if values["trainers"] > values["max_trainers"]:
+        yield {"max_trainers": values["trainers"]}, "--trainers"
+    if asked.get("schedule", "constant") != "constant":
+        yield {"schedule_rounds": values["rounds"]}, "--rounds"
+    if values["optimizer"] != "sgd" and not _is_private(values):
+        for (parameter, rule), defaults in WITH_LOCAL_ADAM.items():
+            is_default = all(values[name] == PARAMETERS[name].default and name not in asked for name in defaults)
+            if values[parameter] == rule and is_default:
+                yield read_values(defaults), f"--optimizer {values['optimizer']}"
+    if _is_private(values):
+        yield privacy_defaults.derive_noise(values), "--dp-epsilon"
+        yield privacy_defaults.derive_training(values, asked, has_end=has_end), "differential privacy"
+
+
+def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
+    """Check what no single value shows. **Raises** ParameterError."""
+    _validate_training(values, asked)
+    if purpose == "run" and values["admission"] != "allowlist":
+        raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
+    for name in ("partition", "validator_partition"):
+        try:
+            parse_scheme(values[name])
+        except UsageError as error:
+            raise ParameterError(name, str(error)) from error
+    _validate_sizes(values["sizes"], values["trainers"], purpose)
+
+
+def _validate_training(values: Given, asked: Given) -> None:
+    if all(name in asked for name in _LENGTHS):
+        raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
+    if values["dp_noise_multiplier"]:
+        privacy_defaults.validate_private(values)
+
+
+def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
+    """Check that ``sizes`` gives one size to each trainer. **Raises** ParameterError."""
+    if sizes == NO_SIZES:
+        return
+    if sizes == SHARD_SIZES and purpose == "system":
+        raise ParameterError(
+            "sizes", "Only its trainer knows a service's shard; give --sizes a number for each trainer."
+        )
+    count = len(sizes.split(","))
+    if sizes != SHARD_SIZES and count != trainers:
+        raise ParameterError(
+            "sizes",
+            f"--sizes has {show_count(count, 'number')}, but --trainers is {trainers}; give one for each.",
+        )
+
+
+def _apply_configuration(stored: ResolvedSettings, first: ChainParams, in_force: Configuration) -> ResolvedSettings:
+    """Return the settings of a chain after its plans. ``first`` are the params of its genesis."""
+    # A plan gives sizes by key, so no list in the order of the trainers stands for them.
+    sizes = stored.sizes if get_sizes(in_force.params) == get_sizes(first) else "from a plan"
+    training = decode_train_settings(in_force.training)
+    return dataclasses.replace(
+        stored, params=in_force.params, training=training, validators=len(in_force.validators), sizes=sizes
+    )
+
+
+def _continue(
+    stored: ResolvedSettings, asked: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
+) -> _Values:
+    """Return the values with which a stored chain continues."""
+    values = _Values(stored)
+    if "task" in asked and stored.params.privacy.noise and task is None:
+        asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
+    # An object's own training settings may have been edited. The genesis has no digest of its code to show this.
+    own = {} if task is None else _list_training(task)
+    wanted = {name: value for name, value in own.items() if stored.sources.get(name) == TASK} | asked
+    steered = {name: value for name, value in asked.items() if purpose == "run" and PARAMETERS[name].is_steerable}
+    for name, value in wanted.items():
+        item = PARAMETERS[name]
+        # Running services would not notice a new value. They are restarted only for another last round.
+        may_change = name in steered or (item.node and (purpose == "run" or name == "rounds"))
+        was_auto = (name, value) == ("codec", AUTO) and stored.sources.get(name, _MODEL) == _MODEL
+        if value != values.by_name[name] and not may_change and not was_auto:
+            anew = ", or start a new run with --new" if purpose == "run" else ""
+            raise ParameterError(
+                name,
+                f"The {purpose} in {directory} has {item.flag} {item.show(values.by_name[name])}, but you asked for "
+                f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{anew}.",
+            )
+    values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
+    if purpose == "run":
+        _validate_rounds(values.by_name["rounds"], directory)
+        _steer(values, steered, directory)
+    return values
+
+
+def _steer(values: _Values, asked: Given, directory: Path) -> None:
+    """Give a stored run other training settings. A schedule that was to end with the run is extended with it."""
+    known = values.by_name
+    changed = {name: value for name, value in asked.items() if value != known[name]}
+    first_round = load_height(directory) + 2  # the next block carries out the plan
+    if known["rounds"] < first_round:
+        for name, value in changed.items():
+            item = PARAMETERS[name]
+            raise ParameterError(
+                name,
+                f"The run in {directory} has {item.flag} {item.show(known[name])}, and {item.flag} {item.show(value)} "
+                f"could apply only from round {first_round} on; raise --rounds, or start a new run with --new.",
+            )
+        return
+    follows_rounds = known["schedule"] == "constant" or values.sources.get("schedule_rounds") == _ROUNDS
+    values.apply(changed, GIVEN)
+    if "schedule_rounds" in asked:
+        values.sources["schedule_rounds"] = GIVEN
+    elif follows_rounds and known["schedule"] != "constant" and known["rounds"] > known["schedule_rounds"]:
+        values.apply({"schedule_rounds": known["rounds"]}, _ROUNDS)
+    _validate_training(known, asked)
+
+
+def _validate_rounds(rounds: int, directory: Path) -> None:
+    height = load_height(directory)
+    if height > rounds:
+        raise ParameterError(
+            "rounds",
+            f"The run in {directory} already has {show_count(height, 'block')}, more than --rounds {rounds}; "
+            "blocks are final, so leave --rounds out or give a larger number.",
+        )
+
+
+def _require_read(values: _Values, asked: Given) -> None:
+    """Check that something reads each value of the user. **Raises** ParameterError."""
+    for name in asked:
+        if problem := PARAMETERS[name].explain_unread(values.by_name):
+            raise ParameterError(name, problem)
+
+
+def change_params(params: ChainParams, given: Given) -> ChainParams:
+    """Return the params of a running chain with the user's values, for a plan. **Raises** ParameterError."""
+    asked = _expand(given)
+    before = ResolvedSettings(params=params)
+    values = _Values(before)
+    values.apply(asked, GIVEN)
+    # A new rule has brought the defaults of its arguments, but no plan may change the scale (CHAIN-13).
+    derived = {"scoring.scale": params.scoring.probe_shift}
+    if params.privacy.noise and values.by_name["scoring"] != params.scoring.mode:
+        derived |= privacy_defaults.derive_scoring(values.by_name)
+    values.apply({name: value for name, value in derived.items() if name not in asked}, "the chain")
+    _require_read(values, asked)
+    return write_values(before, values.by_name).params
+
+
+def change_training(state: ChainState, given: Given, task: Task | None) -> TrainSettings:
+    """Return the training settings of a running chain with the user's values, for a plan.
+
+    **Raises** UsageError if a value has no effect on the chain, or on its ``task`` if that is known.
+    """
+    before = ResolvedSettings(params=state.params, training=decode_train_settings(state.configuration.training))
+    values = _Values(before)
+    values.apply(given, GIVEN)
+    if task is not None:
+        _ask_task(task, len(state.core.trainers), given)
+    _require_read(values, given)
+    _validate_training(values.by_name, given)
+    has_ended = values.by_name["schedule"] != "constant" and values.by_name["schedule_rounds"] <= state.height
+    if has_ended and given.keys() & {"learning_rate", "schedule", "schedule_rounds"}:
+        raise ParameterError(
+            "schedule_rounds",
+            f"The schedule would have ended before round {state.height + 1}, and the learning rate would be almost 0; "
+            "give a later --schedule-rounds, or --schedule constant.",
+        )
+    return write_values(before, values.by_name).training
+
+
+def set_members(
+    settings: ResolvedSettings, *, trainers: int = 0, validators: int = 0, operator: bytes | None = None
+) -> ResolvedSettings:
+    """Return the settings with the members that keys determine. What is not given stays."""
+    admission = settings.params.admission
+    admission = dataclasses.replace(admission, operator=operator or admission.operator)
+    return dataclasses.replace(
+        settings,
+        trainers=trainers or settings.trainers,
+        validators=validators or settings.validators,
+        params=dataclasses.replace(settings.params, admission=admission),
+    )
+
+
+def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
+    """Return the settings of a run that has ended early."""
+    return dataclasses.replace(settings, rounds=height, sources={**settings.sources, "rounds": "the run ended early"})
+
+
+def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainParams:
+    """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
+
+    Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (docs/adr/0028).
+
+    >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
+    ['int16', 'sparse']
+    >>> choose_codec(ChainParams(), 11_000_000, is_sgd=False).codec
+    'sign'
+    """
+    if params.codec != AUTO:
+        return params
+    rule = params.aggregation.rule
+    may_need_dense = rule in COORDINATE_RULES or rule not in RULES  # nothing is known about a plug-in
+    if trained < COMPRESS_FROM or params.privacy.noise or may_need_dense:
+        return dataclasses.replace(params, codec="int16")
+    return dataclasses.replace(params, codec="sparse" if is_sgd else "sign")
+
+
+def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
+    """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen."""
+    if settings.sources.get("learning_rate") == TASK and (rate := task.model_info().learning_rate):
+        training = dataclasses.replace(settings.training, learning_rate=rate)
+        sources = {**settings.sources, "learning_rate": _MODEL}
+        settings = dataclasses.replace(settings, training=training, sources=sources)
+    return _fit_codec(settings, task, model)
+
+
+def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
+    """Return whether new settings, once fitted to the model, equal those of a stored run."""
+    # Other tasks may need data to describe their model, and do not know yet where it is.
+    fit = fit_to_model if stored.sources.get("learning_rate") == _MODEL else _fit_codec
+    return fit(stored, task, model) == fit(fresh, task, model)
+
+
+def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
+    is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
+    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd)
+    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
+    has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
+    fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
+    is_open = {"codec": settings.params.codec == AUTO, "chunk_size": not settings.chunk_size}
+    sources = {**settings.sources, **{name: _MODEL for name in is_open if is_open[name]}}
+    return dataclasses.replace(settings, params=params, chunk_size=settings.chunk_size or fitting, sources=sources)
+
+
+def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> list[dict[str, str]]:
+    """Return ``parameter``, ``value`` and ``source`` of each parameter that is read with these settings."""
+    values = _Values(settings).by_name
+    return [
+        {"parameter": name, "value": item.show(values[name]), "source": settings.sources.get(name, DEFAULT)}
+        for name, item in PARAMETERS.items()
+        if purpose not in item.declared.refused and values[name] is not None and not item.explain_unread(values)
+    ]
+
+
+def describe_params(params: ChainParams) -> dict[str, str]:
+    """Return the value of each param that a chain reads, by parameter."""
+    rows = describe_settings(ResolvedSettings(params=params), "system")
+    return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].is_of_chain}
+
+
+def describe_training(params: ChainParams, training: TrainSettings) -> dict[str, str]:
+    """Return the value of each training setting that has an effect under these params, by parameter."""
+    rows = describe_settings(ResolvedSettings(params=params, training=training), "system")
+    return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].group == TRAINING}

@@ -1,0 +1,15 @@
+"""The version of the protocol, and the older versions that this release still reads (CHAIN-31)."""
+
+PROTOCOL_VERSION = 8
+"""Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
+ACCURACY_VERSION = 7
+"""In this version, the metric of every chain is the accuracy. Its chains still verify and run (CHAIN-31)."""
+SUPPORTED_VERSIONS = (ACCURACY_VERSION, PROTOCOL_VERSION)
+
+
+def has_other_version(data: bytes) -> bool:
+    """Return whether these bytes begin like a genesis of another protocol version. Each version may change the rest.
+
+    Only versions up to 255 count, because other bytes are more likely no genesis at all.
+    """
+    return len(data) >= 2 and data[0] == 0 and data[1] not in (0, *SUPPORTED_VERSIONS)

@@ -1,0 +1,52 @@
+"""The findings of ``flobc doctor`` about a site. They come from its overview, so they need none of its secrets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flobc.ops.doctor import CheckResult
+from flobc.site.overview import Overview, StudyView
+
+
+def examine_site(overview: Overview, now_s: int) -> Iterator[CheckResult]:
+    """Yield what is wrong with a site and its studies, and what waits for its steward."""
+    if not overview.is_running(now_s):
+        yield CheckResult("problem", "site", f"{overview.name} does not run; start it with flobc site run.")
+        return
+    for problem in overview.problems:
+        yield CheckResult("problem", "site", problem)
+    if not overview.has_board:
+        yield CheckResult("warning", "board", "the site has not read the board to its end yet.")
+    elif not overview.problems:
+        yield CheckResult("ok", "site", f"{overview.name} is a member of {overview.federation.newest.name}")
+    if overview.ignored:
+        counts = ", ".join(f"{count} {defect}" for defect, count in sorted(overview.ignored.items()))
+        yield CheckResult("warning", "board", f"records without effect: {counts}.")
+    if overview.changes:
+        yield CheckResult("warning", "members", "a change waits for approvals.", "flobc federation show")
+    for study in overview.studies:
+        yield from _examine_study(overview, study)
+
+
+def _examine_study(overview: Overview, study: StudyView) -> Iterator[CheckResult]:
+    check = f"study {study.name}"
+    own = study.sites.get(overview.name)
+    progress = study.progress
+    if own is not None and own.state == "waiting":
+        obstacle = f" At present, {overview.obstacle}." if overview.obstacle else ""
+        yield CheckResult(
+            "warning", check, f"waits for this site's answer.{obstacle}", f"flobc study show {study.name}"
+        )
+    elif own is not None and own.state == "failed":
+        details = f" {progress.failure}" if progress and progress.failure else ""
+        yield CheckResult("warning", check, f"has failed here, because {own.reason}.{details}")
+    elif own is not None and own.state == "running" and progress is not None:
+        problems = [*filter(None, [progress.failure]), *progress.problems]
+        for problem in problems:
+            yield CheckResult("problem", check, problem)
+        for name, answer in study.sites.items():
+            if answer.state in ("withdrawn", "failed", "consented"):
+                what = "has not started its nodes" if answer.state == "consented" else f"has left: {answer.reason}"
+                yield CheckResult("warning", check, f"{name} {what}")
+        if not problems:
+            yield CheckResult("ok", check, study.describe_stage())

@@ -1,0 +1,1 @@
+"""Text for people: tables, counted nouns, and suggestions for mistyped names."""

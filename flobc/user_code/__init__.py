@@ -1,0 +1,1 @@
+"""Find, hash and import the tasks, attacks and rules that users write."""

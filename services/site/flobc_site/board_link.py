@@ -1,0 +1,144 @@
+"""Reads and writes the federation's board in Kafka, in a thread of its own.
+
+So a site that cannot reach Kafka still carries out a steward's withdrawal, and says what is wrong.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
+from flobc.errors import FlobcError
+from flobc.ports.topics import Topic
+from flobc.protocol.encoding import encode
+from flobc.runtime.credentials import KafkaAccess
+from flobc.runtime.settings import KafkaCommand, read_settings
+from flobc.studies.board import Board, apply_record, build_board
+from flobc.studies.federation import FederationFile, split_kafka
+from flobc.studies.records import BoardRecord
+
+_READ_S = 0.1
+"""The longest time for which a record waits until it is sent."""
+_RETRY_S = 2.0
+_RESEND_S = 30.0
+"""A record that the board still lacks after this time is sent again. Kafka's client has given up on it by then."""
+
+
+def get_board_name(federation_id: bytes) -> str:
+    """Return the name of a federation's topic."""
+    return f"flobc.{federation_id.hex()[:16]}.board"
+
+
+def find_kafka_access(federation: FederationFile, name: str, root: Path) -> KafkaAccess:
+    """Return how the site ``name`` reaches Kafka. A variable ``FLOBC_KAFKA...`` replaces what the federation says.
+
+    **Raises** UsageError if the password is missing.
+    """
+    version = federation.newest
+    security, address = split_kafka(version.kafka)
+    values: dict[str, object] = {"kafka": address, "kafka_security": security}
+    if security.startswith("sasl"):
+        values["kafka_user"] = name
+    if version.kafka_ca:
+        values["kafka_ca"] = path = root / "kafka-ca.pem"
+        write_atomically(path, [version.kafka_ca.encode()])
+    return read_settings(
+        KafkaCommand, **{key: values[key] for key in values if f"FLOBC_{key.upper()}" not in os.environ}
+    )
+
+
+def open_board(settings: KafkaSettings, federation_id: bytes) -> Topic:
+    """Return the board's topic, and create it if it does not exist. **Raises** TransientError, UsageError."""
+    name = get_board_name(federation_id)
+    ensure_topic(settings, name, 1, None)
+    return KafkaTopic(settings, name)
+
+
+class BoardLink:
+    """Follows the board. Any thread may read the attributes and call ``publish``.
+
+    Attributes:
+        board: The state after the newest record. It is None until all records from before the start are read.
+        problem: Why the board cannot be read or written at present, or None.
+        news: Set whenever ``board`` changes.
+    """
+
+    def __init__(self, open_topic: Callable[[], Topic], federation: FederationFile) -> None:
+        self.board: Board | None = None
+        self.problem: str | None = None
+        self.news = threading.Event()
+        self._open_topic = open_topic
+        self._federation = federation
+        self._outbox: deque[BoardRecord] = deque()
+        self._sent_s: dict[bytes, float] = {}
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="flobc-board", daemon=True)
+
+    def start(self) -> None:
+        """Start to follow the board."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop following it."""
+        self._stopping.set()
+        self._thread.join(_RETRY_S)
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the thread runs. Only a bug ends it before ``stop``."""
+        return self._thread.is_alive()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all published records have been handed to Kafka's client."""
+        return not self._outbox
+
+    def publish(self, record: BoardRecord) -> None:
+        """Send a record, unless it was just sent. The caller repeats this until the board has the record."""
+        now_s = time.monotonic()
+        self._sent_s = {digest: at_s for digest, at_s in self._sent_s.items() if now_s < at_s + _RESEND_S}
+        if self.problem is None and record.digest not in self._sent_s:
+            self._sent_s[record.digest] = now_s
+            self._outbox.append(record)
+
+    def _run(self) -> None:
+        while not self._stopping.is_set():
+            try:
+                topic = self._open_topic()
+                try:
+                    self._follow(topic)
+                finally:
+                    topic.close(_RETRY_S)
+            except FlobcError as error:
+                self.problem = str(error)
+                self._sent_s = {}
+                self._stopping.wait(_RETRY_S)
+
+    def _follow(self, topic: Topic) -> None:
+        """Read the topic from its beginning, because it may be another one than before an error."""
+        board = build_board(self._federation)
+        position = topic.starts()[0]
+        end = topic.ends()[0]
+        sending = []
+        while not self._stopping.is_set():
+            if position >= end:
+                self.problem = None
+                if board is not self.board:
+                    self.board = board
+                    self.news.set()
+            while self._outbox:
+                record = self._outbox[0]
+                sending.append(topic.append(record.site, encode(record)))
+                self._outbox.popleft()
+            for future in [future for future in sending if future.done()]:
+                sending.remove(future)
+                future.result()
+            for entry in topic.read(_READ_S):
+                board = apply_record(board, entry.value)
+                position = entry.offset + 1

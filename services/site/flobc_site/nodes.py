@@ -1,0 +1,215 @@
+"""Keeps the nodes of a site's studies as its state requires, and notices when a study has ended."""
+
+from __future__ import annotations
+
+import errno
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from flobc.errors import FlobcError
+from flobc.ports.sites import Assignment, Runner
+from flobc.runtime.credentials import KafkaAccess
+from flobc.site.directory import SiteDirectory, SiteSecrets
+from flobc.site.overview import RESULTS
+from flobc.site.study_folder import Progress, StudyFolder
+from flobc.studies.board import Board
+from flobc.studies.consent import (
+    Participation,
+    SiteState,
+    describe_departures,
+    finish,
+    list_serving,
+    record_crash,
+    settle,
+)
+from flobc.studies.policy import SitePolicy
+from flobc.studies.proof import StartedStudy, read_proof
+from flobc.studies.records import Consent, Status
+
+MAX_STARTS = 4
+"""A study fails here after so many starts without a new block. One more may be lost to a port that was just taken."""
+RESTART_S = 3
+DEPARTED_S = 30
+"""After too many sites have left, the ledger has this long to get blocks that were certified before."""
+SILENT_S = 14 * 24 * 3600
+"""A study without a new block gives up its slot after this time, which is twice the longest timeout of a round."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass
+class _Run:
+    """What this process has seen of a study. Times are in seconds since 1970."""
+
+    study: StartedStudy
+    consent: Consent
+    folder: StudyFolder
+    advanced_s: int
+    progress: Progress = field(default_factory=Progress)
+    height: int = 0
+    starts: int = 0
+    started_s: int = 0
+    departed_s: int | None = None
+    failure: str | None = None
+
+
+class StudyNodes:
+    """Compares the studies that must run with those that do. ``store`` makes a new state durable.
+
+    Attributes:
+        problems: Sentences about the studies that do not run as they must, from the last call of ``step``.
+    """
+
+    def __init__(
+        self,
+        directory: SiteDirectory,
+        keys: SiteSecrets,
+        kafka: KafkaAccess,
+        runner: Runner,
+        store: Callable[[SiteState], None],
+    ) -> None:
+        self._directory = directory
+        self._keys = keys
+        self._kafka = kafka
+        self._runner = runner
+        self._store = store
+        self._runs: dict[str, _Run] = {}
+        self.problems: list[str] = []
+
+    def create_folders(self, before: SiteState, after: SiteState) -> None:
+        """Create the folders of the studies that start with the state ``after``. Call this before it is stored."""
+        started = {item.study for item in before.participations if item.proof}
+        for item in after.participations:
+            if item.proof and item.study not in started:
+                StudyFolder(self._directory.studies / item.name).create()
+
+    def get_progress(self, name: str, study: bytes) -> Progress | None:
+        """Return what is known about the nodes of a study that has run in this process, or None."""
+        run = self._runs.get(name)
+        if run is None or run.study.proposed.id != study:
+            return None
+        return run.progress.model_copy(update={"failure": run.failure})
+
+    def step(self, state: SiteState, policy: SitePolicy, board: Board | None, now_s: int) -> None:
+        """Start and stop nodes, and store what has become of each study. **Raises** FlobcError if the runner fails."""
+        started = self._runner.list_started()
+        self.problems = [f"The study {name} does not run: {why}" for name, why in started.items() if why]
+        serving = [] if board is None else list_serving(state, board, now_s)
+        known = {item.name: item for item in state.participations if item.proof is not None}
+        for name in started.keys() - known.keys():
+            self._runner.stop(name)
+        for name, item in known.items():
+            if item.end and name not in started and not (self._directory.studies / name).exists():
+                continue
+            run = self._find_run(item, now_s)
+            busy = {self._runs[other].consent.slot for other in started if other in self._runs}
+            try:
+                if item.end is None:
+                    after = self._watch(state, run, policy, board, now_s, is_started=name in started)
+                elif item in serving or (item.finished_s and board is None):
+                    after = state
+                elif name in started:
+                    self._runner.stop(name)
+                    continue
+                else:
+                    self._store(state := settle(state, item.end, self._count_published(run)))
+                    run.folder.remove(self._directory.logs / name)
+                    run.progress = Progress(height=run.progress.height)
+                    continue
+                if after != state:
+                    self._store(state := after)
+                elif name not in started and run.consent.slot not in busy and (item.end is None or item in serving):
+                    self._start(state, run, policy, now_s)
+            except (FlobcError, OSError) as error:
+                self.problems.append(f"The study {name} does not run: {error}")
+
+    def stop_all(self) -> bool:
+        """Ask all studies to stop, and return whether they have."""
+        started = self._runner.list_started()
+        for name in started:
+            self._runner.stop(name)
+        return not started
+
+    def _find_run(self, item: Participation, now_s: int) -> _Run:
+        if item.name not in self._runs:
+            assert item.proof is not None
+            assert item.consent is not None
+            folder = StudyFolder(self._directory.studies / item.name)
+            self._runs[item.name] = _Run(read_proof(item.proof), item.consent, folder, now_s)
+        return self._runs[item.name]
+
+    def _watch(
+        self, state: SiteState, run: _Run, policy: SitePolicy, board: Board | None, now_s: int, *, is_started: bool
+    ) -> SiteState:
+        """Return the state after a running study's news. A reason is published, so it quotes nothing of the nodes."""
+        proposed = run.study.proposed
+        name = proposed.proposal.name
+        run.progress = run.folder.read_progress()
+        run.failure = run.progress.failure or run.failure
+        if (run.progress.height or 0) > run.height:
+            run.height = run.progress.height or 0
+            run.advanced_s = now_s
+            run.starts = 0
+            run.failure = None
+        if run.folder.has_result():
+            try:
+                run.folder.take_result(run.study, self._directory.public / RESULTS / name)
+            except FlobcError as error:
+                if getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT):  # the next step tries again
+                    raise
+                run.failure = str(error)
+                return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)
+            run.progress = run.progress.model_copy(update={"height": proposed.proposal.rounds, "problems": ()})
+            return finish(state, proposed.id, self._count_published(run), now_s)
+        if not is_started and run.starts >= MAX_STARTS:
+            logger.error("the nodes of the study %s keep failing. %s", name, run.failure or "")
+            return record_crash(state, proposed.id)
+        reason = next(self._list_failures(run, policy, board, now_s), None)
+        return state if reason is None else settle(state, Status(proposed.id, "failed", reason), None)
+
+    def _list_failures(self, run: _Run, policy: SitePolicy, board: Board | None, now_s: int) -> Iterator[str]:
+        if not run.folder.work.is_dir():
+            yield "the site has lost the study's files"
+        if self._list_data(run, policy) is None:
+            yield f"the site no longer offers the data set {run.study.proposed.proposal.dataset}"
+        if now_s > run.advanced_s + SILENT_S:
+            yield f"there was no new block for {SILENT_S // 86400} days"
+        departures = board and describe_departures(run.study, board)
+        if departures and run.height < run.study.proposed.proposal.rounds:
+            run.departed_s = run.departed_s or now_s
+            if now_s >= max(run.departed_s, run.advanced_s) + DEPARTED_S:
+                yield departures
+
+    def _count_published(self, run: _Run) -> int | None:
+        return run.folder.count_published(run.study, run.consent.trainer)
+
+    def _list_data(self, run: _Run, policy: SitePolicy) -> dict[str, str] | None:
+        """Return the data for ``Assignment.datasets``, or None if the policy no longer allows all of it."""
+        name = run.study.proposed.proposal.dataset
+        dataset = policy.datasets.get(name)
+        if dataset is None or (dataset.epsilon is not None and not run.study.genesis.params.privacy.noise):
+            return None
+        data = {f"train/{name}": dataset.path}
+        if run.consent.validator is None:
+            return data
+        return None if dataset.validation_path is None else data | {f"validation/{name}": dataset.validation_path}
+
+    def _start(self, state: SiteState, run: _Run, policy: SitePolicy, now_s: int) -> None:
+        proposed = run.study.proposed
+        data = self._list_data(run, policy)
+        if data is None or now_s < run.started_s + RESTART_S or run.starts >= MAX_STARTS:
+            return
+        if missing := next(filter(None, map(self._runner.describe_missing, data.values())), None):
+            raise FlobcError(f"{missing}.")
+        if run.starts:
+            logger.warning("starting the study %s again. %s", proposed.proposal.name, run.failure or "")
+        address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)
+        port = None if address is None else int(address.rpartition(":")[2])
+        run.folder.write_input(run.study, state.federation, self._keys, self._kafka, policy.environment)
+        name = proposed.proposal.name
+        self._runner.start(
+            Assignment(name, run.folder.root, run.consent.slot, port, data, bool(run.study.genesis.code))
+        )
+        run.starts += 1
+        run.started_s = now_s

@@ -1,0 +1,251 @@
+"""Runs studies on the site's own machine, each in a sandbox of bubblewrap (``docs/sites.md`` has its limits).
+
+A study sees the system's programs, Python with its packages, its own folder, and one data set. It has its own list of
+processes and almost no variables. It shares the machine's network, because its nodes talk to Kafka and to other sites.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import shutil
+import site
+import subprocess
+import sys
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.errors import PACKAGES, UsageError
+from flobc.host.cache_directory import get_cache
+from flobc.ops.local.launcher import ONE_THREAD
+from flobc.ports.sites import SUPERVISOR, Assignment
+from flobc.site.directory import SiteDirectory
+from flobc.site.study_folder import NODES, StudyFolder, get_node
+from flobc.studies.policy import SitePolicy
+
+_STOP_S = 40.0
+"""After this time a stopping study is killed. Its supervisor gives nodes and Redis 15 s each."""
+_PROBE_S = 30.0
+_INSIDE = Path("/study")
+_ISOLATION = (
+    *("--unshare-all", "--share-net", "--cap-drop", "ALL", "--new-session", "--die-with-parent"),
+    *("--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp"),
+)
+_SYSTEM = (
+    *("/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys/devices/system", "/sys/fs/cgroup"),
+    *(f"/etc/{name}" for name in ("alternatives", "ld.so.cache", "localtime", "passwd", "group", "ssl/certs")),
+    *(f"/etc/{name}" for name in ("hosts", "resolv.conf", "nsswitch.conf", "pki/tls/certs", "pki/ca-trust")),
+)
+"""What programs need in order to start, to count the cores, to find hosts and to check certificates."""
+_INHERITED = (
+    *("PATH", "LANG", "TZ", "LD_LIBRARY_PATH", "OPENBLAS_CORETYPE", "CUDA_VISIBLE_DEVICES"),
+    *("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE"),
+    *("HF_ENDPOINT", "HF_HUB_DISABLE_XET", "HF_HUB_DOWNLOAD_TIMEOUT", "HF_HUB_ETAG_TIMEOUT"),
+)
+"""Variables that describe the machine and hold no secrets."""
+
+
+@dataclass
+class _Started:
+    process: subprocess.Popen[bytes]
+    folder: StudyFolder
+    is_sandboxed: bool
+    kill_at_s: float | None = None
+
+
+def find_sandbox_problem() -> str | None:
+    """Return why bubblewrap does not work on this machine, or None."""
+    if shutil.which("bwrap") is None:
+        return "bubblewrap is not installed (Debian, Ubuntu: sudo apt install bubblewrap)"
+    command = ["bwrap", *_ISOLATION, *_mount({Path(path): Path(path) for path in _SYSTEM}, ()), "true"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_S, check=False)
+    return f"bubblewrap does not work here ({' '.join(done.stderr.split())})" if done.returncode else None
+
+
+@contextmanager
+def compiling_kernels() -> Iterator[None]:
+    """Context manager: fill this user's cache of kernels while the machine is idle.
+
+    A study starts with a copy of this cache. It cannot add to the original, so each study would compile again.
+    """
+    command = ["nice", "-n", "19", sys.executable, "-P", "-m", "flobc.ops.compile_kernels"]
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(command, stdin=quiet, stdout=quiet, stderr=quiet, env=os.environ | ONE_THREAD) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+class LocalRunner:
+    """Runs supervisors as child processes. Implements the port ``Runner``.
+
+    Call ``start`` from a thread that lives as long as the site, because Linux ends a sandbox with that thread.
+    ``secrets`` are further files that no study may read. **Raises** UsageError if Redis is not installed.
+    """
+
+    def __init__(self, directory: SiteDirectory, secrets: Iterable[Path] = ()) -> None:
+        self._directory = directory
+        self._secrets = (directory.root, directory.secrets, *secrets)
+        self._started: dict[str, _Started] = {}
+        self.sandbox_problem = find_sandbox_problem()
+        redis = shutil.which("redis-server") or shutil.which("valkey-server")
+        if redis is None:
+            raise UsageError(
+                "A site needs redis-server or valkey-server on the PATH, because each study has its own Redis; install "
+                "one (Debian, Ubuntu: sudo apt install redis-server)."
+            )
+        self._redis = Path(redis)
+        has_sandbox = self.is_isolating() and directory.load_policy().sandbox != "none"
+        # Their nodes are killed only when the site has locked its directory, because another site may still use it.
+        self._inherited = [] if has_sandbox else list(directory.studies.glob("*"))
+
+    def is_isolating(self) -> bool:
+        """See ``Runner``."""
+        return self.sandbox_problem is None
+
+    def describe_missing(self, path: str) -> str | None:
+        """See ``Runner``."""
+        return None if os.access(self._resolve(path), os.R_OK) else f"{self._resolve(path)} is missing or unreadable"
+
+    def list_started(self) -> Mapping[str, str | None]:
+        """See ``Runner``."""
+        while self._inherited:
+            _kill_nodes(StudyFolder(self._inherited.pop()))
+        for name, started in list(self._started.items()):
+            if started.process.poll() is not None:
+                self.stop(name)
+                if not started.is_sandboxed:
+                    _kill_nodes(started.folder)
+                del self._started[name]
+        return dict.fromkeys(self._started)
+
+    def start(self, assignment: Assignment) -> None:
+        """See ``Runner``."""
+        policy = self._directory.load_policy()
+        folder = StudyFolder(assignment.folder)
+        is_sandboxed = policy.sandbox != "none" and self.is_isolating()
+        if assignment.has_code and not is_sandboxed and policy.sandbox != "none":
+            raise UsageError(f"Its code needs a sandbox, but {self.sandbox_problem}.")
+        base = _INSIDE if is_sandboxed else folder.root
+        prefix = self.build_sandbox(assignment, policy) if is_sandboxed else []
+        if not is_sandboxed:
+            _link_data(base / "data", self._place_data(assignment, base))
+        folders = [str(base / name) for name in ("input", "work", "data")]
+        command = [*prefix, sys.executable, "-P", "-m", SUPERVISOR, *folders]
+        logs = self._directory.logs / assignment.name
+        self._directory.logs.mkdir(0o700, exist_ok=True)
+        logs.mkdir(exist_ok=True)
+        with (logs / "supervisor.txt").open("ab") as log:
+            process = subprocess.Popen(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                env=_build_environment(base / "work", _INSIDE / "shared" if is_sandboxed else get_cache().parent),
+                start_new_session=True,
+            )
+        self._started[assignment.name] = _Started(process, folder, is_sandboxed)
+
+    def stop(self, name: str) -> None:
+        """See ``Runner``. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
+        started = self._started[name]
+        if started.kill_at_s is None and started.process.stdin is not None:
+            started.kill_at_s = time.monotonic() + _STOP_S
+            started.process.stdin.close()
+        elif time.monotonic() > (started.kill_at_s or 0):
+            started.process.kill()
+
+    def _resolve(self, path: str) -> Path:
+        """Return the real path of an entry in the policy. A relative one starts at the site's directory."""
+        return (self._directory.root / Path(path).expanduser()).resolve()
+
+    def _place_data(self, assignment: Assignment, base: Path) -> dict[Path, Path]:
+        """Return the real path of each data set by its place below the study's folder ``base``."""
+        places = {}
+        for name, path in assignment.datasets.items():
+            source = self._resolve(path)
+            place = base / "data" / name
+            places[place if source.is_dir() else place / f"{place.name}{Path(path).suffix}"] = source
+        return places
+
+    def build_sandbox(self, assignment: Assignment, policy: SitePolicy) -> list[str]:
+        """Return the words that make a following command run in the study's sandbox."""
+        folder = StudyFolder(assignment.folder)
+        data = self._place_data(assignment, _INSIDE)
+        shared = [*map(Path, _SYSTEM), *_list_python(), self._redis, *map(self._resolve, policy.readable)]
+        if (libraries := self._redis.resolve().parents[1] / "lib").is_dir():  # as in an environment of conda
+            shared.append(libraries)
+        paths = (path for item in policy.datasets.values() for path in (item.path, item.validation) if path)
+        hidden = [*map(Path.resolve, self._secrets), *map(self._resolve, paths)]
+        kernels = {_INSIDE / "shared" / "flobc" / "kernels": get_cache() / "kernels"}
+        devices = (str(path) for path in Path("/dev").glob("nvidia*"))
+        return [
+            "bwrap",
+            *_ISOLATION,
+            *_mount({path: path for path in sorted(shared)} | kernels, hidden),
+            *(word for place, source in data.items() for word in _mount({place: source}, set(hidden) - {source})),
+            *(word for device in devices for word in ("--dev-bind", device, device)),
+            *("--ro-bind", str(folder.input), str(_INSIDE / "input")),
+            *("--bind", str(folder.work), str(_INSIDE / "work")),
+            "--",
+        ]
+
+
+def _mount(sources: Mapping[Path, Path], hidden: Iterable[Path]) -> list[str]:
+    """Return the options that show files and folders read-only at their places, except the ``hidden`` parts of them."""
+    present = {place: source.resolve() for place, source in sources.items() if source.exists()}
+    # A folder's mount already shows what is in it, and bubblewrap cannot mount on a link there.
+    needed = {place: present[place] for place in present if not any(parent in present for parent in place.parents)}
+    options = [word for place, source in needed.items() for word in ("--ro-bind", str(source), str(place))]
+    existing = {path for path in hidden if path.exists()}
+    for place, source in needed.items():
+        inside = {path for path in existing if path.is_relative_to(source)}
+        for path in sorted(path for path in inside if inside.isdisjoint(path.parents)):
+            cover = ("--tmpfs",) if path.is_dir() else ("--ro-bind", os.devnull)
+            options += [*cover, str(place / path.relative_to(source))]
+    return options
+
+
+def _list_packages() -> list[Path]:
+    """Return the folders of FLoBC's own packages. In a checkout, they lie outside of Python's."""
+    specs = filter(None, map(importlib.util.find_spec, PACKAGES))
+    return [Path(spec.origin).parent for spec in specs if spec.origin]
+
+
+def _list_python() -> list[Path]:
+    folders = [sys.prefix, sys.base_prefix, *site.getsitepackages(), *filter(_is_searched, [site.USER_SITE])]
+    return [*map(Path, filter(None, folders)), *_list_packages()]
+
+
+def _is_searched(folder: str | None) -> bool:
+    return folder in sys.path
+
+
+def _build_environment(work: Path, kernels: Path) -> dict[str, str]:
+    """Return a supervisor's variables. Its cache of kernels begins as a copy, so that it cannot change the site's."""
+    folders = [*(path.parent for path in _list_packages()), *filter(_is_searched, [site.USER_SITE])]
+    return {
+        **{name: os.environ[name] for name in _INHERITED if name in os.environ},
+        "HOME": str(work / "home"),
+        "XDG_DATA_DIRS": f"{kernels}:/usr/local/share:/usr/share",
+        "PYTHONPATH": os.pathsep.join(dict.fromkeys(map(str, folders))),
+        "PYTHONDONTWRITEBYTECODE": "1",
+        **ONE_THREAD,
+    }
+
+
+def _link_data(root: Path, data: Mapping[Path, Path]) -> None:
+    shutil.rmtree(root, ignore_errors=True)
+    for place, source in data.items():
+        place.parent.mkdir(parents=True, exist_ok=True)
+        place.symlink_to(source)
+
+
+def _kill_nodes(folder: StudyFolder) -> None:
+    """Kill what a killed supervisor has left. In a sandbox, all processes end together anyway."""
+    for name in NODES:
+        get_node(folder.work, name).kill()

@@ -1,0 +1,420 @@
+"""The long-running program of a site.
+
+Theory of operation:
+- *In*: the board (Kafka), requests of commands, the policy, and the reports of the studies' supervisors.
+- *State*: ``SiteState`` on disk, which ``flobc/studies/consent.py`` computes. All else can be lost at any time.
+- *Out*: signed records to the board, starts and stops to the runner, and an overview for commands.
+- *Why it is safe*: each step stores the new state before it acts. Every action follows from the stored state, and can
+  be repeated. So a site that is killed at any point resumes with the same consents and the same budget. The site never
+  imports a study's code.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.prometheus import Metrics
+from flobc.chain.run_directory import lock_directory
+from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
+from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
+from flobc.ports.telemetry import SILENCE, Meter
+from flobc.protocol.encoding import decode, encode
+from flobc.runtime.credentials import KafkaAccess
+from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, set_up_logging
+from flobc.site.directory import SiteDirectory
+from flobc.site.overview import (
+    OVERVIEW,
+    PROPOSALS,
+    RESULTS,
+    Overview,
+    StudyView,
+    describe_changes,
+    describe_datasets,
+    describe_studies,
+)
+from flobc.site.requests import Approve, Cancel, Decline, Request, RestoreAccount, decode_request
+from flobc.studies.board import Board, apply_record, build_board, conclude_proposal
+from flobc.studies.consent import (
+    Site,
+    SiteState,
+    apply_board,
+    approve,
+    decline,
+    find_obstacle,
+    find_pause,
+    has_forgotten,
+    list_unpublished,
+    restore_account,
+)
+from flobc.studies.documents import explaining, require
+from flobc.studies.federation import FederationFile, FederationVersion, approve_version, get_expiry, validate_federation
+from flobc.studies.policy import SitePolicy
+from flobc.studies.proposals import ProposedStudy, read_proposal
+from flobc.studies.records import BoardRecord, RecordBody, Status, sign_record
+from flobc_site.board_link import BoardLink, find_kafka_access, open_board
+from flobc_site.nodes import StudyNodes
+
+_STEP_S = 0.2
+_HEARTBEAT_S = 10
+_KEPT_ANSWERS = 100
+"""A command reads its answer within a second."""
+_RENEW_BEFORE = timedelta(days=90)
+"""A new card needs the approval of the other members, which takes time."""
+
+logger = logging.getLogger(__name__)
+
+
+class SiteService:
+    """One site. ``step`` does all that is due. **Raises** UsageError if its files cannot be used."""
+
+    def __init__(
+        self,
+        directory: SiteDirectory,
+        federation: FederationFile,
+        kafka: KafkaAccess,
+        ports: tuple[BoardLink, Runner, Inbox],
+        meter: Meter = SILENCE,
+    ) -> None:
+        self._directory = directory
+        self._link, self._runner, self._inbox = ports
+        self._meter = meter
+        self._keys = directory.load_secrets()
+        self._policy = directory.load_policy()
+        self._policy_problem: str | None = None
+        self._state = directory.load_state(self._keys.identity.public_key, federation)
+        self._nodes = StudyNodes(directory, self._keys, kafka, self._runner, self._store)
+        self._answers: dict[Queue, dict[str, str]] = {queue: {} for queue in QUEUES}
+        self._is_stored = True
+        self._problems: list[str] = []
+        self._unusable: dict[str, str] = {}
+        self._overview: Overview | None = None
+        self._views: tuple[object, list[StudyView]] = (None, [])
+        self._logged: set[str] = set()
+
+    def step(self, now_s: int) -> None:
+        """Take requests, decide, publish, start and stop nodes, and write the overview."""
+        board = self._link.board
+        self._problems = []
+        site = self._read_site()
+        answered: list[tuple[Queue, str]] = []
+        self._is_stored = True
+        for queue in reversed(QUEUES):  # decisions first, so that a withdrawal precedes all else
+            with self._noting(f"The site cannot take {queue}"):
+                answered += ((queue, name) for name in self._take_requests(queue, site, board, now_s))
+        if board is not None:
+            with self._noting("The site cannot answer proposals"):
+                self._copy_proposals(board)
+                self._store(apply_board(site, self._state, board, now_s))
+                for record in (*list_unpublished(site, self._state, board), *self._list_duties(board, now_s)):
+                    self._link.publish(record)
+        with self._noting("The site cannot start or stop studies"):
+            if self._is_stored:
+                self._nodes.step(self._state, self._policy, board, now_s)
+            else:  # the change that the disk did not take may be a withdrawal
+                self._nodes.stop_all()
+                self._problems.append("All studies are stopped until the site can store its state.")
+        with self._noting("The site cannot write its overview"):
+            self._report(self._describe(site, board, now_s))
+            for queue, name in answered:
+                with self._noting("The site cannot remove a request"):
+                    self._inbox.remove(queue, name)
+        self._log_news()
+
+    def stop(self) -> None:
+        """Stop all studies, and tell commands that the site does not run. Its next start resumes them."""
+        with suppress(FlobcError, OSError):
+            while not self._nodes.stop_all():
+                time.sleep(_STEP_S)
+            if self._overview is not None:
+                self._write(self._overview.model_copy(update={"time_s": 0}))
+
+    @contextmanager
+    def _noting(self, failure: str) -> Iterator[None]:
+        """Context manager: an error becomes a problem in the overview, and the next step tries again."""
+        try:
+            yield
+        except (FlobcError, OSError) as error:
+            self._problems.append(f"{failure}: {error}")
+
+    def _store(self, state: SiteState) -> None:
+        if state != self._state:
+            try:
+                self._nodes.create_folders(self._state, state)
+                self._directory.save_state(state)
+            except OSError:
+                self._is_stored = False
+                raise
+            self._state = state
+
+    def _read_site(self) -> Site:
+        """Return the site with its present policy. A data set that cannot be used has no standing consent."""
+        problem = None
+        try:
+            self._policy = self._directory.load_policy()
+        except UsageError as error:  # the operator may have meant to take a rule away
+            problem = "the site's policy is invalid"
+            self._problems.append(f"The site consents to nothing, because its policy is invalid: {error}")
+        self._unusable = {}
+        for name, dataset in self._policy.datasets.items():
+            with self._noting(f"The data set {name} cannot be used"):
+                self._unusable[name] = problem or f"the data set {name} cannot be used"
+                for path in filter(None, (dataset.path, dataset.validation)):
+                    require((missing := self._runner.describe_missing(path)) is None, f"{missing}.")
+                if problem is None:
+                    del self._unusable[name]
+        runs_code = self._runner.is_isolating() or self._policy.sandbox == "none"
+        return Site(self._keys.identity, _without_rules(self._policy, self._unusable), runs_code)
+
+    def _take_requests(self, queue: Queue, site: Site, board: Board | None, now_s: int) -> Iterator[str]:
+        """Carry out a queue's requests, and yield the names of those that have their answer."""
+        answers = self._answers[queue]
+        for name, data in self._inbox.read_all(queue).items():
+            try:
+                if name not in answers:
+                    if not self._carry_out(decode_request(queue, data), site, board, now_s):
+                        continue
+                    answers[name] = ""
+            except UsageError as error:
+                logger.warning("refused a request, because %s", error)
+                answers[name] = str(error)
+            yield name
+
+    def _carry_out(self, request: Request, site: Site, board: Board | None, now_s: int) -> bool:
+        """Return whether a request is done. If not, the next step repeats it. **Raises** UsageError to refuse it."""
+        if isinstance(request, Decline):
+            study = self._load_proposal(request.study)
+            name = study.version.get_card(self._state.key).name
+            require(name in study.proposal.sites, f"{name} is not invited")
+            self._store(decline(self._state, study, request.reason))
+            return True
+        require(self._link.problem is None, f"it cannot reach the board: {self._link.problem}")
+        if board is None:
+            return False
+        if isinstance(request, Approve):
+            unusable = self._unusable.get(self._load_proposal(request.study).proposal.dataset)
+            require(unusable is None, str(unusable))
+            self._store(approve(site, self._state, board, request.study, now_s))
+            return True
+        if isinstance(request, RestoreAccount):
+            self._store(restore_account(self._state, board))
+            return True
+        if isinstance(request, Cancel):
+            return self._cancel(request, board)
+        if isinstance(request, FederationVersion):
+            return self._approve_version(request, board)
+        return self._send(request, board)
+
+    def _cancel(self, request: Cancel, board: Board) -> bool:
+        study = board.studies.get(request.study)
+        if study is None or study.proposed.record.site != self._state.key:
+            raise DataError("only its proposer can cancel a study")
+        require(study.started is None, "the study has started, so each site's steward must decline it")
+        return not study.is_open or self._send(Status(request.study, "failed", request.reason), board)
+
+    def _approve_version(self, version: FederationVersion, board: Board) -> bool:
+        if version in board.federation.versions:
+            return True
+        change = approve_version(self._keys.identity, version)
+        if not self._send(change, board):
+            return False
+        # The board takes no record twice, because Kafka's operator could otherwise renew an approval.
+        require(board.approvals.get(self._state.key) == change, "it has replaced its approval of this change before")
+        return True
+
+    def _send(self, body: RecordBody, board: Board) -> bool:
+        """Publish a record, and return whether the board has it. **Raises** UsageError if the board would ignore it."""
+        require(self._state.federation.newest.find_card(self._state.key), "the site is no member of the federation")
+        record = self._sign(body)
+        if record.digest in board.seen:
+            return True
+        problem = apply_record(board, encode(record)).last_problem
+        require(problem is None, str(problem))
+        self._link.publish(record)
+        return False
+
+    def _sign(self, body: RecordBody) -> BoardRecord:
+        return sign_record(self._keys.identity, self._state.federation.id, body)
+
+    def _list_duties(self, board: Board, now_s: int) -> Iterator[BoardRecord]:
+        """Yield the conclusions of this site's proposals, and the next change of members if a new board lacks it."""
+        for study in board.studies.values():
+            if study.proposed.record.site == self._state.key and (conclusion := conclude_proposal(study, now_s)):
+                yield self._sign(conclusion)
+        known = self._state.federation
+        if known.changes[len(board.federation.changes) :] and board.federation.newest.find_card(self._state.key):
+            yield self._sign(known.changes[len(board.federation.changes)])
+
+    def _copy_proposals(self, board: Board) -> None:
+        for study in board.studies.values():
+            path = self._directory.public / PROPOSALS / study.proposed.id.hex()
+            if not path.exists():
+                write_atomically(path, [encode(study.proposed.record)])
+
+    def _load_proposal(self, digest: bytes) -> ProposedStudy:
+        """Return a study from the site's own files, so that Kafka's operator cannot prevent a withdrawal."""
+        item = self._state.find(digest)
+        try:
+            path = self._directory.public / PROPOSALS / digest.hex()
+            record = item.proof.proposal if item and item.proof else decode(BoardRecord, path.read_bytes())
+        except (FileNotFoundError, RemoteProtocolError) as error:
+            raise DataError(f"the site knows no study with the digest {digest.hex()[:12]}") from error
+        return read_proposal(self._state.federation, record)
+
+    def _describe(self, site: Site, board: Board | None, now_s: int) -> Overview:
+        state = self._state
+        known = board or build_board(state.federation)
+        inputs = (site.policy, state, board)
+        if inputs != self._views[0]:
+            pending = (item.study for item in state.participations if item.proof is None and item.end is None)
+            views = describe_studies(site, state, known, map(self._load_proposal, pending))
+            self._views = (inputs, list(map(self._add_files, views)))
+        self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
+        return Overview(
+            name=self._keys.name,
+            key=state.key,
+            time_s=now_s - now_s % _HEARTBEAT_S,
+            federation=state.federation,
+            has_board=board is not None,
+            slots=site.policy.slots,
+            obstacle=find_obstacle(site, state, known),
+            datasets=describe_datasets(site, state),
+            studies=tuple(map(self._add_progress, self._views[1])),
+            changes=describe_changes(known),
+            ignored={str(defect): count for defect, count in known.ignored.items()},
+            answers=self._answers,
+            problems=(*self._list_problems(known, now_s), *self._problems, *self._nodes.problems),
+        )
+
+    def _add_files(self, view: StudyView) -> StudyView:
+        item = self._state.find(view.digest)
+        if item is None or not item.finished_s:
+            return view
+        folder = self._directory.public / RESULTS / view.name
+        files = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file())
+        return view.model_copy(update={"files": tuple(files)})
+
+    def _add_progress(self, view: StudyView) -> StudyView:
+        progress = self._nodes.get_progress(view.name, view.digest)
+        return view if progress is None else view.model_copy(update={"progress": progress})
+
+    def _list_problems(self, board: Board, now_s: int) -> Iterator[str]:
+        version = self._state.federation.newest
+        card = version.find_card(self._state.key)
+        if self._link.problem is not None:
+            yield f"The site cannot reach the board: {self._link.problem}"
+        if has_forgotten(self._state, board):
+            yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
+        for name, dataset in self._policy.datasets.items():
+            if dataset.approve and (study := find_pause(self._state, name)):
+                yield f"{name} has no standing consent until a steward approves a study, because {study} crashed on it."
+        if card is None:
+            yield f"The site is no member of {version.name}; a member adds its card with: flobc federation change"
+            return
+        if unlisted := sorted(self._policy.datasets.keys() - set(card.datasets)):
+            yield f"No study can use {', '.join(unlisted)}, because the site's card lacks it; run: flobc site card"
+        if get_expiry(card) < datetime.fromtimestamp(now_s, UTC) + _RENEW_BEFORE:
+            yield f"The site's certificate ends on {get_expiry(card):%Y-%m-%d}; renew it with: flobc site card"
+
+    def _report(self, overview: Overview) -> None:
+        if overview == self._overview:
+            return
+        self._write(overview)
+        self._meter.set("flobc_ready", overview.has_board and self._link.problem is None)
+        self._meter.set("flobc_site_problems", len(overview.problems))
+        for defect, count in overview.ignored.items():
+            self._meter.set("flobc_site_ignored_records", count, defect=defect)
+        self._meter.clear("flobc_site_studies")
+        for view in overview.studies:
+            if answer := view.sites.get(overview.name):
+                self._meter.add("flobc_site_studies", state=answer.state)
+        self._meter.clear("flobc_site_epsilon")
+        for name, dataset in overview.datasets.items():
+            if dataset.spent is not None:
+                self._meter.set("flobc_site_epsilon", dataset.spent, dataset=name)
+
+    def _write(self, overview: Overview) -> None:
+        write_atomically(self._directory.public / OVERVIEW, [overview.model_dump_json(indent=1).encode()], flush=False)
+        self._overview = overview
+
+    def _log_news(self) -> None:
+        """Log each problem, and each change of a study, once."""
+        news = dict.fromkeys(self._problems, logging.WARNING)
+        overview = self._overview
+        if overview is not None:
+            news |= dict.fromkeys(overview.problems, logging.WARNING)
+            if overview.has_board:
+                news[f"{overview.name} has read the board of {overview.federation.newest.name}"] = logging.INFO
+            news |= {
+                f"the board has {defect} records, which are ignored": logging.WARNING for defect in overview.ignored
+            }
+            for view in overview.studies:
+                own = view.sites.get(overview.name)
+                part = f"; here {own}" if own else ""
+                news[f"the study {view.name} of {view.proposer}: {view.stage}{part}"] = logging.INFO
+                for problem in view.progress.problems if view.progress else ():
+                    news[f"the study {view.name}: {problem}"] = logging.WARNING
+        for message in news.keys() - self._logged:
+            logger.log(news[message], "%s", message)
+        self._logged = set(news)
+
+
+def _without_rules(policy: SitePolicy, names: dict[str, str]) -> SitePolicy:
+    datasets = {name: policy.datasets[name].model_copy(update={"approve": ()}) for name in names}
+    return policy.model_copy(update={"datasets": policy.datasets | datasets})
+
+
+@contextmanager
+def exiting_on_error() -> Iterator[None]:
+    """Context manager: end the program with one sentence and the error's exit code."""
+    try:
+        yield
+    except (FlobcError, OSError) as error:
+        print(f"flobc-site: {error}", file=sys.stderr, flush=True)
+        raise SystemExit(EXIT_USAGE if isinstance(error, UsageError | OSError) else EXIT_STOPPED) from None
+
+
+def run_site(
+    directory: SiteDirectory,
+    federation: FederationFile,
+    federation_id: bytes,
+    runner: Runner,
+    inbox: Inbox,
+    metrics_address: str = "",
+) -> None:
+    """Run a site until SIGTERM or SIGINT. Call this in the main thread.
+
+    **Raises** UsageError if the federation is not the expected one, or if the site already runs.
+    """
+    with explaining("The federation file cannot be used", "compare the id with the founder's"):
+        validate_federation(federation, federation_id)
+    keys = directory.load_secrets()
+    with lock_directory(directory.root), closing(Metrics()) as metrics:
+        newest = directory.load_state(keys.identity.public_key, federation).federation
+        kafka = find_kafka_access(newest, keys.name, directory.root)
+        link = BoardLink(partial(open_board, kafka.build_kafka(f"site-{keys.name}"), federation_id), federation)
+        service = SiteService(directory, federation, kafka, (link, runner, inbox), metrics)
+        set_up_logging("INFO")
+        if metrics_address:
+            logger.info("serving metrics on %s", metrics.serve(metrics_address))
+        signals: list[int] = []
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda received, _: signals.append(received))
+        link.start()
+        try:
+            while not signals and link.is_alive:
+                link.news.clear()
+                service.step(int(time.time()))
+                link.news.wait(_STEP_S)
+        finally:
+            service.stop()
+            link.stop()
+    if not signals:
+        raise FlobcError("The reader of the board has died, so the site ends; start it again.")

@@ -1,0 +1,264 @@
+"""Runs the nodes of one study at one site, inside the study's sandbox or pod.
+
+**Theory of operation.** The supervisor starts a Redis, a ledger, a trainer and perhaps a validator, in the same way as
+``flobc up``. It watches the ledger, and reports what it sees in a file. At the last block, it stops the trainer and
+exports the model, which needs the task's code. The other nodes keep serving slower sites until the site stops the
+study. If a node ends, the supervisor stops the others and ends too; the site then starts it again. All nodes resume
+from their disks, so there is only this one way to recover.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import secrets
+import shutil
+import signal
+import stat
+import sys
+import threading
+import time
+import zipfile
+from contextlib import closing, suppress
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import replace_atomically, write_atomically
+from flobc.adapters.grpc import TlsSettings
+from flobc.analysis.absences import read_attendance
+from flobc.analysis.problem_notices import list_sentences, read_notices
+from flobc.chain.export import export_chain
+from flobc.chain.readers import ChainReader
+from flobc.chain.readers.remote_ledgers import ASKING, LedgerReader, watch_ledgers
+from flobc.data.task_uri import PREFIX
+from flobc.errors import FlobcError, TransientError, describe_origin
+from flobc.extras import has_extra
+from flobc.model_export.export import export_folder
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
+from flobc.ops.local.redis import start_redis
+from flobc.preparation.data_shards import find_source
+from flobc.runtime.main import EXIT_STOPPED, set_up_logging
+from flobc.runtime.participation_monitor import read_health_issues
+from flobc.site.study_folder import CHAIN, MODEL, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
+from flobc.studies.chain_study import build_annotations
+from flobc.studies.documents import decode_document
+from flobc.studies.proof import StudyProof, read_proof
+from flobc.task_api.capabilities import DataDependentTask, has_capability
+from flobc.tasks.task_code import get_agreed_task
+
+_LOOK_S = 0.25
+_REVIEW_S = 10.0
+"""The pause between two searches for notices, each of which reads several blocks."""
+_QUIET_S = 60.0
+"""A chain stands still if a round takes twice its timeout and this much more, which nodes need for their start."""
+_LOG_TAIL_BYTES = 8192
+_MAX_SENTENCE = 1000
+_MAX_PROBLEMS = 20
+_NO_RESULTS = "each site's test data is private; measure the model on yours with flobc model evaluate"
+
+logger = logging.getLogger("flobc.supervisor")
+
+
+class Supervisor:
+    """The nodes of the study in the folders ``given`` and ``work``, with the data sets in ``data``."""
+
+    def __init__(self, given: Path, work: Path, data: Path) -> None:
+        self._given = given
+        self._work = work
+        self._data = data
+        self._plan = Plan.model_validate_json((given / PLAN).read_bytes())
+        files = given / "files"
+        self._study = read_proof(decode_document(StudyProof, (files / "study").read_bytes(), "study"))
+        self._tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
+        self._progress = Progress(ledger=f"{HOST}:{find_free_port(HOST)}")
+        self._roles = ["ledger", *(["validator"] if self._plan.listen else [])]
+        self._notices: list[str] = []
+        self._reviewed_s = self._advanced_s = time.monotonic()
+        os.environ.update(self._plan.environment)
+        os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in files.iterdir()})
+        os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
+        os.chdir(given / "code")
+
+    def start(self) -> Launch | None:
+        """Start Redis and the nodes. In each fork, return the node that it must become. **Raises** FlobcError."""
+        for name in NODES:
+            (self._work / name).mkdir(exist_ok=True)
+        if "FLOBC_REDIS" not in os.environ:
+            # Other studies share the machine's network.
+            os.environ["FLOBC_REDIS_PASSWORD"] = password = secrets.token_hex()
+            os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
+        if not (self._work / RESULT).exists():
+            self._roles.append("trainer")
+        return fork_services(os.getppid(), [self._build_launch(role) for role in self._roles], self._study.genesis)
+
+    def fail(self, error: Exception) -> int:
+        """Report why the supervisor ends, and return its exit code."""
+        logger.error("the study's nodes stop", exc_info=error)
+        failure = str(error) if isinstance(error, FlobcError) else describe_origin(error)
+        self._report(failure=failure[:_MAX_SENTENCE])
+        return EXIT_STOPPED
+
+    def run(self, stopping: threading.Event) -> int:
+        """Run the nodes until ``stopping`` is set or one of them ends, and return the exit code."""
+        try:
+            with closing(watch_ledgers([str(self._progress.ledger)], self._tls, self._study.genesis, ASKING)) as reader:
+                while not stopping.wait(_LOOK_S):
+                    self._require_nodes()
+                    with suppress(TransientError):  # the ledger is starting, or waits for Kafka
+                        self._look(reader)
+                    self._report(problems=self._list_problems())
+        except Exception as error:  # the export runs the task's own code
+            return self.fail(error)
+        finally:
+            for names in (NODES[:-1], NODES[-1:]):  # the ledger needs Redis until it ends
+                stop_processes([get_node(self._work, name) for name in names])
+        return 0
+
+    def _build_launch(self, role: str) -> Launch:
+        plan = self._plan
+        settings = {
+            "DATA": self._work / role,
+            "VALIDATORS": ",".join(plan.validators),
+            "LEDGERS": self._progress.ledger,
+            "LISTEN": {"validator": plan.listen, "explorer": self._progress.explorer}.get(role, self._progress.ledger),
+            "ROUNDS": plan.rounds,
+            "METRICS": _choose_metrics(role),
+        }
+        if role in ("trainer", "validator"):
+            settings |= {"KEY": self._given / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
+            settings |= {"DATA_SETS": self._find_data(role), "DP_EPSILON": plan.dp_epsilon or 0}
+        environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
+        libraries = ("torch",) if role == "trainer" and self._needs_torch() else ()
+        return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service", *libraries))
+
+    def _needs_torch(self) -> bool:
+        """Return whether the trainer and the export should share one import of torch. A wrong guess only costs time."""
+        proposal = self._study.proposed.proposal
+        task = proposal.genesis.task
+        is_named = any(b"torch" in source for source in proposal.files.values())
+        return has_extra("torch") and (is_named or not (proposal.files or task.startswith("synthetic")))
+
+    def _find_data(self, role: str) -> Path:
+        """Return a node's data directory. A task without code names the data set, and any other gets its folder."""
+        parent = self._data / ("train" if role == "trainer" else "validation")
+        return parent if self._study.genesis.task.startswith(f"{PREFIX}:") else parent / self._plan.dataset
+
+    def _require_nodes(self) -> None:
+        for role in self._roles:
+            if get_node(self._work, role).pid is None:
+                raise FlobcError(f"The {role} ended: {self._read_last_message(role) or 'its log says nothing.'}")
+
+    def _look(self, reader: ChainReader) -> None:
+        height = reader.read_height()
+        now_s = time.monotonic()
+        if height != self._progress.height:
+            self._advanced_s = now_s
+            self._report(height=height)
+        if height >= self._plan.rounds and "trainer" in self._roles:
+            self._export()
+        # Only after the first block, so that the explorer does not delay it.
+        elif height and self._progress.explorer is None and has_extra("explorer"):
+            self._report(explorer=f"{HOST}:{find_free_port(HOST)}")
+            self._build_launch("explorer").start_alone()
+        elif height and now_s > self._reviewed_s + _REVIEW_S:
+            self._reviewed_s = now_s
+            with closing(reader.reopen()) as chain:
+                notices = read_notices(chain.light_client, chain.block, chain.height)
+                notices += read_attendance(chain, chain.height).list_notices()
+            self._notices = list_sentences(notices, build_annotations(self._study))
+
+    def _list_problems(self) -> tuple[str, ...]:
+        if "trainer" not in self._roles:
+            return ()
+        problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
+        quiet_s = _QUIET_S + 2 * self._study.genesis.params.sync.round_timeout_ms / 1000
+        if time.monotonic() > self._advanced_s + quiet_s:
+            problems.append(f"There has been no new block for more than {quiet_s:.0f} s.")
+            messages = {role: self._read_last_message(role) for role in self._roles}
+            problems += [f"The {role} last warned: {message}" for role, message in messages.items() if message]
+        return tuple(problem[:_MAX_SENTENCE] for problem in problems[:_MAX_PROBLEMS])
+
+    def _read_last_message(self, role: str) -> str:
+        """Return the last warning or error in a node's log."""
+        with get_node(self._work, role).log.open("rb") as file:
+            file.seek(max(0, os.fstat(file.fileno()).st_size - _LOG_TAIL_BYTES))
+            lines = file.read().decode(errors="replace").splitlines()[file.tell() > _LOG_TAIL_BYTES :]
+        for line in reversed(lines):
+            try:
+                record = json.loads(line)
+                if record["level"] != "info":
+                    return str(record["message"])
+            except (ValueError, KeyError, TypeError):  # a service prints the error that ends it as plain text
+                return line.removeprefix(f"flobc-{role}: ")
+        return ""
+
+    def _export(self) -> None:
+        """Stop the trainer, so that its count of updates is final, and write the result."""
+        self._roles.remove("trainer")
+        stop_processes([get_node(self._work, "trainer")])
+        genesis = self._study.genesis
+        task = get_agreed_task(genesis.task, genesis.code)
+        if has_capability(task, DataDependentTask):
+            task.describe_with(find_source(self._find_data("trainer"), self._plan.seed))
+        folder = self._work / "export"
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        try:
+            with closing(LedgerReader([str(self._progress.ledger)], self._tls, genesis)) as reader:
+                export_folder(reader, folder / MODEL, self._plan.rounds, task, splits=_NO_RESULTS)
+                export_chain(reader, folder / CHAIN, payloads=False)
+        except TransientError as error:
+            raise FlobcError(f"The model cannot be exported: {error}") from error
+        with replace_atomically(self._work / RESULT) as file, zipfile.ZipFile(file, "w") as archive:
+            for path in sorted(folder.rglob("*")):
+                archive.write(path, path.relative_to(folder))
+        shutil.rmtree(folder)
+
+    def _report(self, **changes: object) -> None:
+        progress = self._progress.model_copy(update=changes)
+        if progress != self._progress:
+            self._progress = progress
+            write_atomically(self._work / PROGRESS, [progress.model_dump_json().encode()], flush=False)
+
+
+def _choose_metrics(role: str) -> str:
+    """Return where a node serves its metrics: on consecutive ports from that of ``FLOBC_METRICS``, or nowhere."""
+    host, _, port = os.environ.get("FLOBC_METRICS", "").rpartition(":")
+    roles = ("ledger", "trainer", "validator")
+    return f"{host}:{int(port) and int(port) + roles.index(role)}" if port and role in roles else ""
+
+
+def _await_stop(stopping: threading.Event) -> None:
+    """Set ``stopping`` after SIGTERM, or when the site closes the input. That also happens if the site is killed."""
+    signalled, signalling = os.pipe()
+    signal.signal(signal.SIGTERM, lambda *_: os.write(signalling, b"."))  # a handler must not take a lock
+
+    def wait(descriptor: int) -> None:
+        os.read(descriptor, 1)
+        stopping.set()
+
+    for descriptor in (signalled, *([0] if stat.S_ISFIFO(os.fstat(0).st_mode) else [])):
+        threading.Thread(target=wait, args=(descriptor,), daemon=True).start()
+
+
+def main() -> int:
+    """Run the study in the folders that the command line names."""
+    set_up_logging("INFO")
+    given, work, data = map(Path, sys.argv[1:])
+    supervisor = Supervisor(given, work, data)
+    try:
+        node = supervisor.start()  # before any thread starts, which would rule out forks
+    except FlobcError as error:
+        return supervisor.fail(error)
+    if node is not None:
+        del sys.argv[1:]
+        become(node)
+        return 0
+    stopping = threading.Event()
+    _await_stop(stopping)
+    return supervisor.run(stopping)
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,171 @@
+"""The contribution statement: its formula, what a liar can do to it, and where it is shown."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from examples.numpy_task import task
+from flobc import RunResult, run
+from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
+from flobc.analysis.contribution import ContributionTotals, describe_range, estimate_block, read_statement
+from flobc.cli.main import main
+from flobc.errors import UsageError, VerificationError
+from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.joint_scoring import encode_loss
+from flobc.protocol.messages import Measurement
+from tests.support.dialogue import Chain, build_joint_params
+from tests.support.empty_reader import EmptyReader
+from tests.support.memory_stores import MemoryStates
+
+ROUNDS, TRAINERS = 8, 6
+OPTIONS = {"task": "examples.numpy_task:task", "trainers": TRAINERS, "validators": 4, "workers": 1}
+
+
+@pytest.fixture(scope="module")
+def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
+    """A run whose last trainer replays the chain's steps."""
+    directory = tmp_path_factory.mktemp("contribution") / "run"
+    return run(directory=directory, rounds=ROUNDS, partition="dirichlet:0.5", attack="free_rider@0.17", **OPTIONS)
+
+
+class ChangedReader(EmptyReader):
+    """The blocks of a run, each passed through ``change``."""
+
+    def __init__(self, result: RunResult, change: Callable[[Block], Block | None]) -> None:
+        super().__init__("changed", result.state.genesis, result.state.height)
+        self._blocks = {block.height: change(block) for block in result.blocks}
+
+    def block(self, height: int) -> Block | None:
+        return self._blocks[height]
+
+
+def change_losses(block: Block, validator: bytes, change: Callable[[Measurement], Measurement | None]) -> Block:
+    passes = []
+    for item in block.body.passes:
+        actual = {key: change(losses) if key == validator else losses for key, losses in item.measurements.items()}
+        passes.append(dataclasses.replace(item, measurements={key: losses for key, losses in actual.items() if losses}))
+    return dataclasses.replace(block, body=dataclasses.replace(block.body, passes=tuple(passes)))
+
+
+def sum_blocks(result: RunResult, change: Callable[[Measurement], Measurement | None]) -> dict[bytes, float]:
+    genesis = result.state.genesis
+    tally = ContributionTotals(genesis)
+    for block in result.blocks:
+        tally.add(estimate_block(change_losses(block, genesis.validators[0], change)))
+    return {item.trainer: item.value for item in tally.rank()}
+
+
+def test_a_free_rider_earns_less_than_every_honest_trainer(result: RunResult) -> None:
+    *honest, last = result.contribution
+    assert (last["attack"], last["rank"], last["updates"]) == ("free_rider", TRAINERS, ROUNDS)
+    assert abs(last["contribution"]) < honest[-1]["contribution"] / 10
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_the_size_of_a_lie_does_not_move_the_statement(result: RunResult, sign: int) -> None:
+    def lie(size: float) -> Callable[[Measurement], Measurement]:
+        return lambda own: dataclasses.replace(own, parent=encode_loss(size), novelties=(sign,) * len(own.scores))
+
+    assert sum_blocks(result, lie(1e30)) == pytest.approx(sum_blocks(result, lie(1e20)))
+
+
+def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
+    assert all(map(math.isfinite, sum_blocks(result, lambda _: None).values()))
+
+
+def test_invalid_changed_losses(result: RunResult) -> None:
+    def change(block: Block) -> Block:
+        validator = result.state.genesis.validators[0]
+        return change_losses(block, validator, lambda losses: dataclasses.replace(losses, model=0))
+
+    with pytest.raises(VerificationError, match="scoring passes"):
+        read_statement(ChangedReader(result, change))
+
+
+def test_missing_blocks_and_bodies_are_named(result: RunResult) -> None:
+    def prune(block: Block) -> Block | None:
+        return {1: None, 2: None, 5: dataclasses.replace(block, body=EMPTY_BODY)}.get(block.height, block)
+
+    statement = read_statement(ChangedReader(result, prune))
+    assert statement.missing == ((1, 2), (5, 5))
+    assert "lacks blocks 1 to 2, 5" in describe_range(statement)
+    assert {item.updates for item in statement.contributions} == {ROUNDS - 3}
+
+
+def test_a_chain_without_joint_scoring_gets_one_sentence() -> None:
+    alone = run(task=task, trainers=2, validators=1, rounds=1, workers=1, scoring="alone")
+    with pytest.raises(UsageError, match="no contribution statement, because with --scoring alone"):
+        alone.compute_contribution()
+
+
+def test_the_command_recomputes_it_from_an_export_without_updates(
+    result: RunResult, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    export = str(tmp_path / "chain.zip")
+    assert main(["chain", "export", str(result.directory), "--no-payloads", "--out", export]) == 0
+    capsys.readouterr()
+    assert main(["chain", "contribution", export, "--from", "3", "--to", "6", "--json"]) == 0
+    actual = json.loads(capsys.readouterr().out)
+    assert (actual["first"], actual["last"], actual["missing"]) == (3, 6, [])
+    for line, row in zip(actual["contributions"], result.compute_contribution(3, 6), strict=True):
+        assert line.items() <= row.items()
+    assert main(["chain", "contribution", str(result.directory)]) == 0
+    assert "trainer 5" in capsys.readouterr().out.splitlines()[-1]
+    assert main(["chain", "contribution", export, "--to", "99"]) != 0
+    assert main(["chain", "contribution", export, "--chain-id", "0" * 64]) != 0
+
+
+def test_the_command_reads_ledgers(result: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
+    blocks = MemoryBlocks(result.blocks[0].header.parent)
+    assert all(map(blocks.append, result.blocks))
+    server = LedgerServer(result.state.genesis, blocks, MemoryStates(), MemoryModels())
+    try:
+        assert main(["chain", "contribution", server.start("127.0.0.1:0"), "--json"]) == 0
+    finally:
+        server.stop(0)
+    assert json.loads(capsys.readouterr().out)["contributions"][0].items() <= result.contribution[0].items()
+
+
+@pytest.mark.slow
+def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path) -> None:
+    assert main(["model", "export", str(result.directory), "--out", str(tmp_path / "model")]) == 0
+    best = result.contribution[0]
+    assert f"| 1 | `{best['key']}` | {best['contribution']:.4g} |" in (tmp_path / "model" / "README.md").read_text()
+    assert "README.md" in json.loads((tmp_path / "model" / "flobc.json").read_text())["files"]
+    assert main(["chain", "report", str(result.directory), "--out", str(tmp_path / "report")]) == 0
+    page = (tmp_path / "report" / "report.html").read_text()
+    assert 'aria-label="Contribution by trainer"' in page
+    stated = json.loads((tmp_path / "report" / "report.json").read_text())["statement"]["contributions"]
+    assert stated[0].items() <= best.items()
+
+
+def sum_round(*passes: dict) -> list[float]:
+    """Play a round of five trainers with these assessments, and return one validator's estimates."""
+    chain = Chain(trainers=5, params=build_joint_params("bsp"))
+    chain.fix_updates()
+    for losses in passes:
+        chain.assess(**losses)
+    return [float(account.values[0]) for _, account in estimate_block(chain.commit())]
+
+
+def test_a_block_without_a_step_credits_nothing():
+    assert sum_round(*[{"model": 5.0}] * 4) == [0] * 5
+
+
+def test_a_block_shares_the_gain_of_the_step_that_it_took():
+    """The usual step diverged, and the short one lowered the loss from 1 to 0.75."""
+    values = sum_round({"model": math.inf}, {"model": 0.75})
+    assert sum(values) == pytest.approx(0.25)
+    assert max(map(abs, values)) < 1_000
+
+
+def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
+    assert sum_round({"scores": {0: 0.6}, "model": 0.5}) == pytest.approx([0.3, 0.05, 0.05, 0.05, 0.05])
+    assert sum_round({"model": 1.005}) == [0] * 5

@@ -1,0 +1,226 @@
+"""Notices: what causes one, what does not, and who is told."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import logging
+import queue
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flobc import RunResult, run
+from flobc.analysis.problem_notices import (
+    WINDOW,
+    Notice,
+    NoticeWatch,
+    decode_symptoms,
+    encode_symptoms,
+    list_sentences,
+    read_notices,
+    read_symptoms,
+)
+from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.readers import open_chain
+from flobc.cli.main import main
+from flobc.ops.doctor import check_notices, check_run
+from flobc.ports.telemetry import Meter
+from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.messages import Fault, Treatment
+from flobc.protocol.roles.light_client import LightClient
+from flobc.runtime.metrics import ChainMetrics
+from flobc.runtime.participation_monitor import ShareReview
+from tests.support.selection import slow_except
+from tests.support.simulations import simulate_text
+from tests.support.waiting import PATIENCE_S
+
+OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
+ROUNDS = 6
+
+
+@pytest.fixture(scope="module")
+def honest() -> RunResult:
+    return run(rounds=ROUNDS, **OPTIONS)
+
+
+@pytest.fixture(scope="module")
+def attacked(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
+    directory = tmp_path_factory.mktemp("notices") / "run"
+    return run(directory=directory, rounds=ROUNDS, attack="label_flip@0.17", **OPTIONS)
+
+
+class NotingMeter(Meter):
+    def __init__(self) -> None:
+        self.values: dict[tuple[str, ...], float] = {}
+
+    def set(self, name: str, value: float, **labels: str) -> None:
+        self.values[name, *labels.values()] = value
+
+    def add(self, name: str, amount: float = 1, **labels: str) -> None:
+        self.set(name, self.values.get((name, *labels.values()), 0) + amount, **labels)
+
+    def observe(self, name: str, value: float, **labels: str) -> None:
+        self.add(name, 1, **labels)
+
+
+def change_decision(block: Block, trainer: bytes, **changes: Any) -> Block:
+    decisions = [
+        dataclasses.replace(item, **changes) if item.trainer == trainer else item for item in block.body.decisions
+    ]
+    return dataclasses.replace(block, body=dataclasses.replace(block.body, decisions=tuple(decisions)))
+
+
+def find(result: RunResult, change: Callable[[Block], Block], blocks: int = ROUNDS) -> list[Notice]:
+    """Return the notices after the last ``blocks`` blocks were changed."""
+    changed = [change(block) if block.height > ROUNDS - blocks else block for block in result.blocks]
+    return NoticeWatch(result.state.params, changed).list_notices()
+
+
+def test_honest_parties_that_are_alike_get_no_notice(honest: RunResult) -> None:
+    assert honest.notices == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "kind", "cause"),
+    [
+        ({"share": 0, "reason": Reason.LOW_SCORE}, "left_out", "harm"),
+        ({"share": 0, "reason": Reason.FAULT, "fault": Fault.NON_FINITE}, "left_out", "fault"),
+        ({"share": 0, "reason": Reason.DUPLICATE}, "left_out", "duplicate"),
+        ({"share": 0, "treatment": Treatment.LEFT_OUT}, "left_out", "rule"),
+        ({"share": 0, "treatment": Treatment.TOO_LONG}, "left_out", "too_long"),
+        ({"share": 17_000, "clip": FACTOR_ONE // 10}, "small_share", "clipped"),
+        ({"share": 17_000, "discount": FACTOR_ONE // 10}, "small_share", "stale"),
+        ({"share": 17_000, "weight": 17_000}, "small_share", "trust"),
+        ({"share": 17_000}, "small_share", "reweighted"),
+    ],
+)
+def test_a_repeated_finding_is_told_with_its_cause(
+    honest: RunResult, changes: dict[str, Any], kind: str, cause: str
+) -> None:
+    key = honest.federation.trainers[2].public_key
+    (notice,) = find(honest, lambda block: change_decision(block, key, **changes), blocks=3)
+    assert (notice.kind, notice.cause, notice.parties) == (kind, cause, (key,))
+    assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer 2 ")
+    assert find(honest, lambda block: change_decision(block, key, **changes), blocks=2) == []
+
+
+def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResult) -> None:
+    genesis, block = honest.state.genesis, honest.blocks[0]
+    weights = dataclasses.replace(genesis.params.weights, weight_by="equal")
+    equal = dataclasses.replace(genesis, params=dataclasses.replace(genesis.params, weights=weights))
+    headers = (dataclasses.replace(block.body.headers[0], num_examples=10**6), *block.body.headers[1:])
+    signs = read_symptoms(
+        equal.params, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers))
+    )
+    assert signs.small == {headers[0].trainer: "equal"}
+    assert decode_symptoms(encode_symptoms(signs)) == signs
+
+
+def test_a_repeated_backstop_is_not_blamed_on_trainers(honest: RunResult) -> None:
+    def stop(block: Block) -> Block:
+        for item in block.body.decisions:
+            block = change_decision(block, item.trainer, reason=Reason.BACKSTOP, share=0, weight=0)
+        return dataclasses.replace(block, header=dataclasses.replace(block.header, backstop=Backstop.NO_STEP))
+
+    (sentence,) = list_sentences(find(honest, stop, blocks=4), Annotations())
+    assert "cancelled the step in 4 of the last 6 rounds" in sentence
+
+
+def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) -> None:
+    watch = NoticeWatch(attacked.state.params, attacked.blocks)
+    assert watch.list_notices()
+    for height in range(ROUNDS + 1, ROUNDS + WINDOW):
+        watch.add(
+            dataclasses.replace(honest.blocks[0], header=dataclasses.replace(honest.blocks[0].header, height=height))
+        )
+    assert not watch.list_notices()
+
+
+@pytest.mark.slow
+def test_validators_with_other_labels_are_noticed() -> None:
+    result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
+    (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
+    assert "or by chance once the model has converged" in message
+    assert "cannot tell different data from a lie" in message
+    assert "up to about 100% of it (--lone-validator)" in message
+
+
+@pytest.mark.parametrize("lie", slow_except(["inflation", "collusion"], "collusion"))
+def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
+    text = (
+        "run: {trainers: 6, validators: 4, rounds: 6, sync: bsp}\n"
+        f"attacks: {{trainers: ['label_flip@0.17'], validators: ['{lie}@0.25']}}\n"
+    )
+    genesis = simulate_text(text, workers=1, directory=tmp_path / "chain").state.genesis
+    watch = NoticeWatch(genesis.params)
+    watch.catch_up(LightClient(genesis), open_chain(tmp_path / "chain").block, ROUNDS)
+    (notice,) = [item for item in watch.list_notices() if item.kind == "validators_differ"]
+    assert len(notice.parties) == 1
+
+
+def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
+    (row,) = attacked.notices
+    assert (row["kind"], row["cause"]) == ("left_out", "harm")
+    assert "trainer 5" in row["message"]
+    negative = sum(update["score"] < 0 for update in attacked.updates if update["trainer"] == 5)
+    assert row["message"].endswith(f"Its score was negative in {negative} of these rounds.")
+    assert attacked.directory is not None
+    assert [(item.level, item.message) for item in check_run(attacked.directory)] == [("warning", row["message"])]
+    assert main(["status", str(attacked.directory), "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["notices"] == [row]
+    assert main(["run", "--dir", str(attacked.directory)]) == 0
+    assert f"warning: {row['message']}" in capsys.readouterr().err
+
+
+def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
+    (finding,) = check_notices(
+        read_notices(LightClient(honest.state.genesis), honest.open_chain().block, ROUNDS), ROUNDS, Annotations()
+    )
+    assert finding.level == "ok"
+
+
+def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> None:
+    reader, meter = attacked.open_chain(), NotingMeter()
+    progress = ChainMetrics(meter, reader.begin())
+    progress.live = True
+    for step in fold_log(reader.begin(), reader.records()):
+        (progress.on_record if step.broken is None else progress.on_refused)(step)
+    worst = attacked.contribution[-1]
+    assert meter.values["flobc_notices", "left_out"] == 1
+    assert meter.values["flobc_round_stage_seconds", "score"] == ROUNDS
+    assert meter.values["flobc_trainer_contribution", worst["key"][:8]] == pytest.approx(worst["contribution"])
+    assert meter.values["flobc_trainer_updates_total", worst["key"][:8], "rejected"] == ROUNDS - worst["used"]
+
+
+class WaitingLoop:
+    def __init__(self) -> None:
+        self.posted: queue.Queue[Callable[[], None]] = queue.Queue()
+        self.timers: list[Callable[[], None]] = []
+        self.post = self.posted.put
+
+    def call_later(self, _delay_ms: int, action: Callable[[], None]) -> None:
+        self.timers.append(action)
+
+
+@pytest.mark.parametrize(("trainer", "told"), [(5, 1), (0, 0)])
+def test_a_trainer_is_told_once_and_only_about_itself(
+    attacked: RunResult, trainer: int, told: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    loop: Any = WaitingLoop()
+    names, meter = {attacked.federation.trainers[trainer].public_key: "this trainer"}, NotingMeter()
+    review = ShareReview(
+        LightClient(attacked.state.genesis), Annotations(names), attacked.open_chain().block, loop, meter
+    )
+    with caplog.at_level(logging.WARNING):
+        review.on_block(5)
+        loop.posted.get(timeout=PATIENCE_S)()
+        review.on_block(10)
+        assert loop.posted.empty()
+        loop.timers.pop()()
+        loop.posted.get(timeout=PATIENCE_S)()
+    assert caplog.text.count("The updates of this trainer were left out") == told
+    assert meter.values["flobc_notices", "left_out"] == told

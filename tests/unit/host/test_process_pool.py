@@ -1,0 +1,69 @@
+"""Workers: their errors reach the caller, and they neither run the parent's script nor outlive the parent."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from flobc.host.process_pool import ProcessPool, WorkerDied
+from tests.support.waiting import wait_until
+
+
+def test_an_exception_is_raised_in_the_caller_and_the_pool_goes_on() -> None:
+    with ProcessPool(1) as pool:
+        with pytest.raises(ValueError, match="'seven'"):
+            pool.call(int, "seven")
+        with pytest.raises(RuntimeError, match="Local: not picklable"):
+            pool.call(exec, "class Local(Exception): pass\nraise Local('not picklable')", {})
+        assert pool.list_pids() == [pool.call(os.getpid)]
+
+
+def test_jobs_raise_the_exception_of_the_initializer() -> None:
+    with ProcessPool(1, int, ("seven",)) as pool, pytest.raises(ValueError, match="'seven'"):
+        pool.call(os.getpid)
+
+
+def test_a_killed_worker_is_told_in_one_sentence() -> None:
+    with ProcessPool(1) as pool, pytest.raises(WorkerDied, match="exit code -9; the machine may have too little"):
+        pool.call(signal.raise_signal, signal.SIGKILL)
+
+
+def test_ctrl_c_does_not_end_a_worker_even_while_it_starts() -> None:
+    with ProcessPool(1) as pool:
+        future = pool.submit(os.getpid)
+        (pid,) = pool.list_pids()
+        os.kill(pid, signal.SIGINT)
+        assert pool.get_result(future) == pid
+        pool.call(signal.raise_signal, signal.SIGINT)
+
+
+SCRIPT = """
+import os, sys
+from flobc.host.process_pool import ProcessPool
+pool = ProcessPool(1, preload=sys.argv[1:])
+pool.call(print, "no result")
+print(pool.call(os.getpid), flush=True)
+input()
+"""
+
+
+@pytest.mark.parametrize("preload", [[], ["json"]], ids=["spawn", "fork server"])
+def test_the_worker_of_a_script_without_a_guard_ends_with_it(tmp_path: Path, preload: list[str]) -> None:
+    script = tmp_path / "script.py"
+    script.write_text(SCRIPT)
+    with subprocess.Popen([sys.executable, script, *preload], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout is not None
+        worker = psutil.Process(int(parent.stdout.readline()))
+        parent.kill()
+    wait_until(lambda: has_ended(worker))
+
+
+def has_ended(process: psutil.Process) -> bool:
+    try:
+        return bool(process.status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True

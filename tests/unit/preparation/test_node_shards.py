@@ -1,0 +1,80 @@
+"""How validation data is divided, and the accuracy at each site."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pytest
+
+from flobc.errors import DataError, UsageError
+from flobc.preparation.data_shards import build_shards, load_validation_shard
+from flobc.runtime.settings import ValidatorSettings
+from flobc.simulation.scenario_loader import read_simulation
+from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
+from tests.support.settings import make_settings
+
+ROWS = np.arange(240)
+LABELS, SITES = ROWS % 4, ROWS // 60
+EXAMPLES = Examples(SITES[:, None], LABELS)
+SPLITS = Splits(EXAMPLES, EXAMPLES, EXAMPLES, groups=SITES, validation_groups=SITES, test_groups=SITES)
+MODEL = np.zeros(1, np.float32)
+
+
+class Sites:
+    """Four sites with four classes. The model is wrong for class 0, and for everything at site 3."""
+
+    def __init__(self, splits: Splits = SPLITS) -> None:
+        self._splits = splits
+
+    def load(self, source: DataSource) -> Splits:
+        return self._splits
+
+    def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
+        return Evaluation(0.0, ((examples.labels != 0) & (examples.features[:, 0] != 3)).mean(), len(examples))
+
+
+def deal(splits: Splits = SPLITS, **settings: Any) -> Any:
+    return build_shards(make_settings(**{"trainers": 4, "validators": 4, **settings}), Sites(splits))
+
+
+def test_validators_are_alike_by_default_and_can_hold_labels_or_whole_sites() -> None:
+    assert [len(set(shard.labels)) for shard in deal(partition="label:1").validators] == [4] * 4
+    assert [len(set(shard.labels)) for shard in deal(validator_partition="label:1").validators] == [1] * 4
+    shards = deal(validator_partition="groups")
+    assert [set(shard.features[:, 0]) for shard in shards.validators] == [{0}, {1}, {2}, {3}]
+    assert "validator 3 3. The test set has" in shards.describe(Sites())[0]
+
+
+def test_a_service_and_a_scenario_get_the_shard_of_a_run() -> None:
+    wanted = deal(validator_partition="dirichlet:0.3").validators[2].digest()
+    service = ValidatorSettings.model_construct(index=2, shards=4, validator_partition="dirichlet:0.3")
+    assert load_validation_shard(Sites(), service.get_shard_assignment(), 4).digest() == wanted
+    simulation = read_simulation("simulation.yaml", "data: {validator_partition: 'dirichlet:0.3'}")
+    assert build_shards(simulation.settings, Sites()).validators[2].digest() == wanted
+
+
+def test_invalid_validator_partition() -> None:
+    with pytest.raises(UsageError, match=r"each of the 4 validators needs a group, but .* has 0"):
+        deal(replace(SPLITS, validation_groups=None), validator_partition="groups")
+    with pytest.raises(UsageError, match=r"--validator-partition label:1 does not fit.* use label:2"):
+        deal(validators=2, validator_partition="label:1")
+    with pytest.raises(DataError, match="test_groups should name the group of each test example, so 240"):
+        replace(SPLITS, test_groups=SITES[:5])
+
+
+def test_a_site_is_tested_on_its_own_group() -> None:
+    assert deal(partition="groups").measure_sites(Sites(), MODEL) == [0.75, 0.75, 0.75, 0.0]
+    assert deal(replace(SPLITS, test_groups=None), partition="groups").measure_sites(Sites(), MODEL) is None
+
+
+def test_a_site_is_tested_with_its_own_class_frequencies() -> None:
+    shards = deal(partition="dirichlet:0.5")
+    wanted = [0.75 * (shard.labels != 0).mean() for shard in shards.trainers]
+    assert len(set(wanted)) > 2
+    assert shards.measure_sites(Sites(), MODEL) == pytest.approx(wanted)
+
+
+def test_sites_that_differ_only_in_size_share_the_whole_test_set() -> None:
+    assert deal(partition="quantity:0.1").measure_sites(Sites(), MODEL) == [0.75 * 0.75] * 4
