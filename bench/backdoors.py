@@ -44,9 +44,9 @@ class ClippedBackdoor(Backdoor):
 
 def describe(result: RunResult) -> str:
     """Return the success of the mark, the accuracy, and the accuracy at the worst honest site."""
-    task = result.federation.task
+    task = result.prepared.task
     success = task.evaluate(result.vector, Backdoor(value=WHITE).build_probe(result.test_set)).accuracy
-    sites = build_shards(result.federation.settings, task).measure_sites(task, result.vector) or []
+    sites = build_shards(result.prepared.settings, task).measure_sites(task, result.vector) or []
     worst = min(accuracy for number, accuracy in enumerate(sites) if number not in result.attacks)
     return f"success {success:.1%}, accuracy {result.test_accuracy:.1%}, worst site {worst:.1%}"
 

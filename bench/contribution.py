@@ -61,7 +61,7 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
     reader = result.open_chain()
     engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
     replay = ModelReplay(reader)
-    parent = np.array(result.federation.initial_model)
+    parent = np.array(result.prepared.initial_model)
     for block in result.blocks:
         updates = []
         for index in block.body.scored:
@@ -79,7 +79,7 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
 
 def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Counter[bytes]]:
     """Return each trainer's exact Shapley values, summed over all rounds, for each game."""
-    task = result.federation.task
+    task = result.prepared.task
     shards = list(build_shards(settings, task).validators)
     pooled = Examples(*(np.concatenate([getattr(shard, name) for shard in shards]) for name in ("features", "labels")))
     totals: dict[str, Counter[bytes]] = {game: Counter() for game in GAMES}
@@ -100,8 +100,8 @@ def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Co
 def measure_correlations(settings: RunSettings) -> dict[str, float]:
     """Return Spearman's correlation of the statement with the exact values of each game, and the size of its errors."""
     result = run(settings)
-    exact = measure_exact(result, result.federation.settings)
-    keys = [result.federation.trainers[row["trainer"]].public_key for row in result.contribution]
+    exact = measure_exact(result, result.prepared.settings)
+    keys = [result.prepared.trainers[row["trainer"]].public_key for row in result.contribution]
     stated = [-row["rank"] for row in result.contribution]
     correlations = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}
     misses = [abs(row["contribution"] - exact["mean"][key]) for row, key in zip(result.contribution, keys, strict=True)]

@@ -23,7 +23,7 @@ from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras
 from flobc.preparation.resolve import resolve
 from flobc.simulation.run_result import Callback, RunResult
-from flobc.simulation.runner import run_federation
+from flobc.simulation.runner import run_chain
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
 from flobc.simulation.simulate import SimulationResult, run_simulation
 from flobc.task_api.task import Task
@@ -87,7 +87,7 @@ def run(
         given["task"] = task
         task = None
     root = _to_path(directory)
-    return run_federation(
+    return run_chain(
         *resolve(given, task, root), is_named=task is None, directory=root, callbacks=callbacks, observer=observer
     )
 

@@ -127,7 +127,7 @@ def main() -> None:
                 task=task, seed=seed, rounds=rounds, directory=f"{folder}/run", task_noise="seeded", **options
             )
             result.verify(full=True)  # raises if the chain is invalid
-        if not np.array_equal(result.federation.initial_model, first):
+        if not np.array_equal(result.prepared.initial_model, first):
             raise SystemExit(f"Seed {seed}: the two sides started from different models, so they cannot be compared.")
         accuracies["chain"].append(result.test_accuracy)
         shown = "  ".join(f"{name} {values[-1]:.4f}" for name, values in accuracies.items())

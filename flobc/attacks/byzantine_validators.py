@@ -19,7 +19,7 @@ from flobc.node.chain_followers import Appender
 from flobc.node.scorer import Scorer
 from flobc.node.seeds import derive_bits
 from flobc.ports.scheduler import Scheduler
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.genesis import SCORE_ONE
@@ -332,7 +332,7 @@ VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {
 def choose_accomplices(
     attacks: Iterable[AttackSpec[ValidatorAttack]],
     settings: ResolvedSettings,
-    federation: Federation,
+    prepared: PreparedChain,
     trainers: Collection[int],
     clock: Scheduler,
     get_state: Callable[[], ChainState],
@@ -342,15 +342,13 @@ def choose_accomplices(
     ``trainers`` are the numbers of the attacking trainers.
     """
     chosen = choose_attackers(attacks, settings.validators, "validator")
-    friends = frozenset(federation.trainers[index].public_key for index in trainers)
-    fellows = frozenset(federation.validators[index].public_key for index in chosen)
+    friends = frozenset(prepared.trainers[index].public_key for index in trainers)
+    fellows = frozenset(prepared.validators[index].public_key for index in chosen)
     step = max(1, settings.params.scoring.score_step)
     return {
         index: (
             attack,
-            AttackerContext(
-                index, federation.validators[index], settings.seed, step, friends, fellows, clock, get_state
-            ),
+            AttackerContext(index, prepared.validators[index], settings.seed, step, friends, fellows, clock, get_state),
         )
         for index, attack in sorted(chosen.items())
     }

@@ -1,4 +1,4 @@
-"""The keys of a sandbox, which all follow from one seed."""
+"""The keys of a run in one process, which all follow from one seed."""
 
 import hashlib
 
@@ -6,7 +6,7 @@ from flobc.protocol.identity import Identity
 
 
 def derive_identity(seed: int, role: str, index: int) -> Identity:
-    """Return the key pair of a node in a sandbox.
+    """Return the key pair of a node of a run in one process.
 
     Anyone who knows the seed can derive this key pair. Never use it for a real party.
     """
@@ -14,5 +14,5 @@ def derive_identity(seed: int, role: str, index: int) -> Identity:
 
 
 def derive_operator(seed: int) -> Identity:
-    """Return the operator's key in a sandbox."""
+    """Return the operator's key of a run in one process."""
     return derive_identity(seed, "operator", 0)

@@ -12,6 +12,7 @@ from flobc.config.value_types import sizes as sizes_kind
 from flobc.errors import ParameterError
 from flobc.protocol.parameter_fields import declare, unless, validate_parameters, when
 from flobc.protocol.params import ChainParams
+from flobc.protocol.quorum import get_fault_tolerance
 from flobc.task_api.train_settings import TrainSettings
 
 Purpose = Literal["run", "simulation", "system"]
@@ -182,7 +183,6 @@ class ResolvedSettings:
 
 def describe_fault_tolerance(validators: int) -> str | None:
     """Return a warning if the chain tolerates no faulty validator, else None (CHAIN-5)."""
-    from flobc.protocol.genesis import get_fault_tolerance  # noqa: PLC0415 - loads the library that signs
 
     if get_fault_tolerance(validators):
         return None

@@ -31,7 +31,7 @@ from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.result_tables import Results
 from flobc.simulation.runner import open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
-from flobc.simulation.simulate import build_federation, build_results
+from flobc.simulation.simulate import build_results, prepare_chain
 from flobc.task_api.task import Examples, Task, Vector, concatenate
 from flobc.tasks import get_task
 from flobc.version import __version__
@@ -277,7 +277,7 @@ def measure(text: str, centralised: str | None, leakage: str | None, data_direct
         return measure_simulation(simulation, task)
     with TemporaryDirectory(prefix="flobc-trial-") as folder:
         record = measure_simulation(simulation, task, Path(folder))
-        parties = build_federation(simulation, task), build_shards(simulation.settings, task)
+        parties = prepare_chain(simulation, task), build_shards(simulation.settings, task)
         return record | {"leakage": attack_chain(Path(folder), *parties, simulation.settings.seed, leakage)}
 
 
@@ -286,11 +286,11 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 
     The chain is kept in ``directory``, or else in memory.
     """
-    federation = build_federation(simulation, task)
+    prepared = prepare_chain(simulation, task)
     shards = build_shards(simulation.settings, task)
     recorder = TrustRecorder()
-    with open_stores(directory, simulation.settings, federation, simulation.text) as stores:
-        simulated = FaultyEngine(simulation, EngineDeps(federation, shards, stores, recorder, workers=1))
+    with open_stores(directory, simulation.settings, prepared, simulation.text) as stores:
+        simulated = FaultyEngine(simulation, EngineDeps(prepared, shards, stores, recorder, workers=1))
         stopped = ""
         try:
             simulated.run(simulation.settings.rounds)
@@ -300,11 +300,11 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
             stopped = str(error)
         finally:
             simulated.close()
-        verify_chain(StoresReader(federation.genesis, stores), full=False)
+        verify_chain(StoresReader(prepared.genesis, stores), full=False)
         results = build_results(simulation, simulated, shards)
         is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
         vector = stores.models.get(simulated.state.head.header.model)
-        traffic = compute_traffic(federation.genesis, len(federation.genesis.validators))
+        traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
         return {
             **_describe(results, recorder),
             "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
@@ -379,7 +379,7 @@ def count_forks(stores: Stores) -> int:
 def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> Record:
     """Train one model on all shards together, and test it. The work is the same as that of all trainers in total."""
     settings = simulation.settings
-    federation = build_federation(simulation, task)
+    prepared = prepare_chain(simulation, task)
     shards = build_shards(settings, task)
     alike = settings.partition == "shared"
     examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
@@ -387,10 +387,10 @@ def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> R
     tests = []
     # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
     times, calls = (settings.rounds, 1) if keeps else (1, settings.rounds)
-    epochs = federation.settings.training.epochs
-    steps = federation.settings.training.steps
+    epochs = prepared.settings.training.epochs
+    steps = prepared.settings.training.steps
     training = dataclasses.replace(
-        federation.settings.training,
+        prepared.settings.training,
         epochs=None if epochs is None else epochs * times,
         steps=None if steps is None else steps * times * settings.trainers,
     )

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.numerics.kernel_cache import open_kernel_cache
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import OPTIMIZERS, RULES
@@ -25,7 +25,7 @@ def compile_kernels() -> None:
     ]
     for choice in choices:
         resolution = resolve({"task": "synthetic:parameters=64", "trainers": 10, **choice})
-        genesis = build_federation(resolution.settings, resolution.task).genesis
+        genesis = prepare_chain(resolution.settings, resolution.task).genesis
         warm_up_trainer(genesis)
         warm_up_validator(genesis)
 

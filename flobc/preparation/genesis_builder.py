@@ -1,4 +1,4 @@
-"""Create a chain's genesis. In a sandbox, also derive all keys from one seed."""
+"""Create a chain's genesis. For a run in one process, also derive all keys from one seed."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Federation:
+class PreparedChain:
     """The data from which a run in one process creates its nodes."""
 
     task: Task
@@ -56,15 +56,15 @@ class Federation:
 
 
 def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
-    """Return the trainers' and the validators' keys of a sandbox, derived from its seed."""
+    """Return the trainers' and the validators' keys of a run in one process, derived from its seed."""
     trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
     validators = tuple(derive_identity(settings.seed, "validator", index) for index in range(settings.validators))
     return trainers, validators
 
 
-def build_federation(
+def prepare_chain(
     settings: ResolvedSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
-) -> Federation:
+) -> PreparedChain:
     """Return the data from which a run in one process creates its nodes.
 
     ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed.
@@ -75,7 +75,7 @@ def build_federation(
     members = [key.public_key for key in trainers], [key.public_key for key in validators]
     genesis, initial = build_genesis(settings, task, *members, list_sizes(settings, task, trainers))
     warn_of_single_step(settings.training, settings.params)
-    return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
+    return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
 def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:

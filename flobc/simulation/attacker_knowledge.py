@@ -14,7 +14,7 @@ from flobc.node.local_update import TrainedUpdate, Training, finish_training
 from flobc.node.seeds import derive_seed
 from flobc.node.trainer import derive_noise_secret
 from flobc.ports.stores import BlockStore
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Train
@@ -43,7 +43,7 @@ class HonestUpdateOracle:
     """
 
     engine: LearningEngine
-    federation: Federation
+    prepared: PreparedChain
     get_shard: Callable[[int], Examples]
     get_training: Callable[[int], TrainSettings]
     blocks: BlockStore
@@ -62,18 +62,18 @@ class HonestUpdateOracle:
         """
         height = duty.base_height
         base = self.engine.get_model(duty.model)
-        settings = self.federation.settings
+        settings = self.prepared.settings
 
         def train(start: Vector, examples: Examples, training: TrainSettings) -> Vector:
             seed = derive_seed(self.seed, "attackers", height)
-            return self.federation.task.train(start, examples, training, seed).vector - start
+            return self.prepared.task.train(start, examples, training, seed).vector - start
 
         return AttackerKnowledge(
             honest=[self._train(index, duty.model, height)[0] - base for index in self._known],
             attackers=len(self.attacks),
             last_step=base - self._get_previous(duty, base),
             base=base,
-            first=self.federation.initial_model,
+            first=self.prepared.initial_model,
             round=height + 1,
             rounds=settings.rounds,
             layout=self.engine.coding.layout,
@@ -102,7 +102,7 @@ class HonestUpdateOracle:
     @cached_property
     def _known(self) -> list[int]:
         """The trainers whose honest updates the attackers know."""
-        return [index for index in range(len(self.federation.trainers)) if index not in self.attacks][:MAX_KNOWN] or [0]
+        return [index for index in range(len(self.prepared.trainers)) if index not in self.attacks][:MAX_KNOWN] or [0]
 
     @cached_property
     def _shared(self) -> list[int]:
@@ -114,7 +114,7 @@ class HonestUpdateOracle:
     @cached_property
     def _pooled(self) -> Examples:
         """The attackers' examples. A task that divides its data itself can train on only one shard at a time."""
-        count = 1 if has_capability(self.federation.task, PartitionedTask) else MAX_KNOWN
+        count = 1 if has_capability(self.prepared.task, PartitionedTask) else MAX_KNOWN
         return concatenate([self.get_shard(index) for index in sorted(self.attacks)[:count]])
 
     @cached_property
@@ -138,8 +138,8 @@ class HonestUpdateOracle:
         return derive_seed(self.seed, "train", index, height, 0)
 
     def _build_training(self, index: int, model: bytes, height: int) -> Training:
-        chain = get_chain_id(self.federation.genesis)
-        trainer = self.federation.trainers[index]
+        chain = get_chain_id(self.prepared.genesis)
+        trainer = self.prepared.trainers[index]
         secret = derive_noise_secret(self.noise_key or trainer, chain, trainer.public_key, height, 0)
         settings = self.get_training(height)
         return Training(model, None, self.get_shard(index), settings, self._derive_seed(index, height), secret=secret)
@@ -147,7 +147,7 @@ class HonestUpdateOracle:
     def _get_previous(self, duty: Train, base: Vector) -> Vector:
         """Return the model one height before ``base``, or ``base`` if that model does not exist or was deleted."""
         block = None if duty.base_height < 2 else self.blocks.get(duty.base_height - 1)
-        digest = self.federation.genesis.initial_model if block is None else block.header.model
+        digest = self.prepared.genesis.initial_model if block is None else block.header.model
         try:
             return self.engine.get_model(digest)
         except NotFoundError:

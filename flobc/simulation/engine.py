@@ -42,7 +42,7 @@ from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
 from flobc.preparation.data_shards import Shards
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.privacy.accountant import count_affordable
 from flobc.protocol.best_model import BestModel, choose_best, get_monitored
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
@@ -79,7 +79,7 @@ class EngineDeps:
     except the first and the last.
     """
 
-    federation: Federation
+    prepared: PreparedChain
     shards: Shards
     stores: Stores
     observer: Observer
@@ -96,9 +96,9 @@ class SimulationEngine:
 
     def __init__(self, settings: ResolvedSettings, deps: EngineDeps, scenario: Scenario | None = None) -> None:
         scenario = scenario or Scenario()
-        federation = deps.federation
+        prepared = deps.prepared
         stores = deps.stores
-        genesis = federation.genesis
+        genesis = prepared.genesis
         self._settings = settings
         self._monitored = get_monitored(genesis, settings.monitor)
         self._deps = deps
@@ -116,27 +116,27 @@ class SimulationEngine:
         self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
         self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
         self.attacks = {
-            index: fit_attack(attack, deps.federation.task, lambda: deps.shards, index)
+            index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
             for index, attack in build_attacks(settings).items()
         }
         if stores.models.get(genesis.initial_model) is None:
-            stores.models.put(genesis.initial_model, federation.initial_model)
-        release(federation.initial_model)
+            stores.models.put(genesis.initial_model, prepared.initial_model)
+        release(prepared.initial_model)
         self._engine = LearningEngine(
-            deps.computing or federation.task,
+            deps.computing or prepared.task,
             genesis,
             stores.models,
             stores.payloads.get,
             cache_bytes=HELD_BYTES if self._holds_updates else 0,
-            reader=PayloadReader(genesis, federation.validators),
+            reader=PayloadReader(genesis, prepared.validators),
         )
         self._retention = Retention(
             self._engine, None if stores.keeps_payloads else stores.payloads, genesis.initial_model
         )
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
         self.log.on_commit.append(self._record_block)
-        self.collector = ResultCollector(settings, federation, deps.observer, self.clock)
-        self._states = TrainerStates(federation.task, stores.state_directory, settings.trainers)
+        self.collector = ResultCollector(settings, prepared, deps.observer, self.clock)
+        self._states = TrainerStates(prepared.task, stores.state_directory, settings.trainers)
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
@@ -163,7 +163,7 @@ class SimulationEngine:
         self._start_nodes()
         if self._has_stalled():  # before the run was resumed
             self._rounds = self.state.height
-            if build_training_plan(self.state, self._deps.federation.settings.training) is not None:
+            if build_training_plan(self.state, self._deps.prepared.settings.training) is not None:
                 logger.warning(
                     "The new training settings are not used, because --patience ended the run in round %d; to "
                     "continue, give them with a higher --patience.",
@@ -172,7 +172,7 @@ class SimulationEngine:
         self.log.on_commit.append(self._on_commit)
         self.collector.on_start(self.state, rounds, self.log.size_bytes)
         if self.state.height < self._rounds:
-            for sentence in describe_steering(self.state, self._deps.federation.settings.training, rounds):
+            for sentence in describe_steering(self.state, self._deps.prepared.settings.training, rounds):
                 logger.warning("%s", sentence)
             self._open_round(self.state)
         self._test_model()
@@ -187,13 +187,13 @@ class SimulationEngine:
         self._states.close()
 
     def _build_trainers(self) -> Trainers:
-        federation = self._deps.federation
+        prepared = self._deps.prepared
         shards = self._deps.shards
         seed = self._settings.seed
         stores = self._deps.stores
         oracle = HonestUpdateOracle(
             self._engine,
-            federation,
+            prepared,
             shards.trainers.__getitem__,
             lambda height: get_training(self.state, height),
             stores.blocks,
@@ -213,12 +213,12 @@ class SimulationEngine:
                 on_signed=self._keep_own,
                 ahead=(self._holds_updates and self.state.params.scoring.mode == "alone") or self._scores_ahead,
                 hold=(lambda vector: vector) if self._holds_updates else move_to_file,
-                max_updates=count_affordable(federation.genesis.params.privacy, self._settings.dp_epsilon),
+                max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
                 noise_key=stores.noise_key,
                 states=self._states.files,
                 feedback=self._states.feedback,
             ),
-            identities=federation.trainers,
+            identities=prepared.trainers,
             shards=shards.trainers,
             wrap=wrap,
             clock=self.clock,
@@ -270,12 +270,12 @@ class SimulationEngine:
             self._trainers.remember(header)
 
     def _build_validator(self, index: int) -> ValidatorNode:
-        federation = self._deps.federation
+        prepared = self._deps.prepared
         stores = self._deps.stores
         scorer = LocalScorer(self._engine, self._deps.shards.validators[index])
         self._scorers.append(scorer)
         environment = Environment(self.log, self.clock, self.speeds.durations)
-        return ValidatorNode(environment, federation.validators[index], scorer, stores.seals)
+        return ValidatorNode(environment, prepared.validators[index], scorer, stores.seals)
 
     def _wake_trainers(self, state: ChainState) -> list[int]:
         """Return the trainers that are drawn or may want to join. The others sleep, so that they need no memory."""
@@ -283,7 +283,7 @@ class SimulationEngine:
         if sample is None:
             return list(range(self._settings.trainers))
         resting = state.core.trainers.keys() - sample
-        keys = [identity.public_key for identity in self._deps.federation.trainers]
+        keys = [identity.public_key for identity in self._deps.prepared.trainers]
         for index, key in enumerate(keys):
             if key in resting:
                 self._trainers.let_sleep(index)
@@ -390,9 +390,9 @@ class SimulationEngine:
 
     def _approve_training(self) -> None:
         """Let the validators approve the run's training settings, if the chain has others."""
-        federation = self._deps.federation
-        plan = build_training_plan(self.state, federation.settings.training)
-        for validator in federation.validators if plan or self.state.core.approvals else ():
+        prepared = self._deps.prepared
+        plan = build_training_plan(self.state, prepared.settings.training)
+        for validator in prepared.validators if plan or self.state.core.approvals else ():
             if self.state.closed is None and (approval := build_approval(self.state, validator, plan)):
                 self.log.publish(approval)
 

@@ -79,10 +79,10 @@ class FaultyEngine(SimulationEngine):
         super().__init__(settings, deps, scenario)
         attacks = map(parse_validator_attack, scenario.attacks.validators)
         self._accomplices = choose_accomplices(
-            attacks, settings, deps.federation, self.attacks, self.clock, lambda: self.log.state
+            attacks, settings, deps.prepared, self.attacks, self.clock, lambda: self.log.state
         )
         self.log.on_append = self._on_append
-        self._steps = build_step_coding(deps.federation.genesis)
+        self._steps = build_step_coding(deps.prepared.genesis)
         self._heights: dict[int, int] = {}  # of the model that each trainer has
 
     def _build_join(self, index: int) -> Join | None:
@@ -90,7 +90,7 @@ class FaultyEngine(SimulationEngine):
         if admission == "allowlist" or index not in self._late:
             return None
         invited = None if admission != "invite" else self._scenario.run.invited or len(self._late)
-        return build_join(self.state.chain, self._deps.federation.trainers[index], self._settings.seed, invited)
+        return build_join(self.state.chain, self._deps.prepared.trainers[index], self._settings.seed, invited)
 
     def _start_nodes(self) -> None:
         plan_churn(self._scenario, self._settings, self.clock, self._start, self._end, self._change_members)
@@ -109,11 +109,11 @@ class FaultyEngine(SimulationEngine):
 
     def _approve(self) -> None:
         """Let each running validator approve the plan that gives the chain the agreed members (CHAIN-14)."""
-        federation = self._deps.federation
-        validators = tuple(sorted(federation.validators[index].public_key for index in self._wanted))
-        unwanted = {federation.trainers[index].public_key for index in self._removed}
+        prepared = self._deps.prepared
+        validators = tuple(sorted(prepared.validators[index].public_key for index in self._wanted))
+        unwanted = {prepared.trainers[index].public_key for index in self._removed}
         for index, validator in self._validators.items():
-            identity = federation.validators[index]
+            identity = prepared.validators[index]
             state = validator.follower.state
             removed = tuple(sorted(unwanted.intersection(state.core.trainers)))
             configuration = Configuration(validators, state.params, state.configuration.training)
@@ -179,7 +179,7 @@ class FaultyEngine(SimulationEngine):
         clocks = self._scenario.clocks
         seed = self._settings.seed
         deps = self._deps
-        federation = deps.federation
+        prepared = deps.prepared
         scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index])
         log: Appender = Uplink(self, Node("validator", index))
         if index in self._accomplices:
@@ -191,7 +191,7 @@ class FaultyEngine(SimulationEngine):
         clock = NodeClock(self.clock, lambda: node.step(), drift_ppm, offset_ms)  # noqa: PLW0108 - built below
         follower = LiveFollower(log, self.state, clock, self.log.offset, self.log.recall)
         environment = Environment(follower, clock, self.speeds.durations)
-        node = ValidatorNode(environment, federation.validators[index], scorer, deps.stores.seals)
+        node = ValidatorNode(environment, prepared.validators[index], scorer, deps.stores.seals)
         return VirtualValidator(node, follower, clock, self.clock, self._scenario.network.poll)
 
     def _send(self, index: int, header: UpdateHeader) -> int:
@@ -229,7 +229,7 @@ class FaultyEngine(SimulationEngine):
 
     def _announce_status(self, index: int, status: Status) -> None:
         """Send what a trainer's service sends when it stops or starts. The trainer itself may be asleep."""
-        identity = self._deps.federation.trainers[index]
+        identity = self._deps.prepared.trainers[index]
         number = 1000 * self.clock.now_ms + 1 + (status is Status.PRESENT)  # above those that the trainer counted
         record = Presence(self.state.chain, identity.public_key, self.state.height, number, status)
         self._announce(index, sign(record, identity))

@@ -18,7 +18,7 @@ from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings, describe_fault_tolerance
 from flobc.ports.scheduler import Scheduler
 from flobc.preparation.data_shards import Shards
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.consensus.state import ChainState
 from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.simulation.stragglers import Speeds
@@ -95,14 +95,14 @@ class ResultCollector:
     def __init__(
         self,
         settings: ResolvedSettings,
-        federation: Federation,
+        prepared: PreparedChain,
         observer: Observer,
         clock: Scheduler,
     ) -> None:
         self._settings = settings
         self._observer = observer
         self._clock = clock
-        self._keys = [identity.public_key for identity in federation.trainers]
+        self._keys = [identity.public_key for identity in prepared.trainers]
         self._attacks = name_attackers(settings.attacks, settings.trainers)
         self._rows: dict[int, SimulatedRound] = {}
         self._totals = TrainerTotals()

@@ -30,7 +30,7 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.data.site_results import measure_alone, measure_sites, segment_samples
 from flobc.errors import NotFoundError, UsageError
 from flobc.model_export.export import read_model
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.resolve import describe_settings
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
@@ -82,7 +82,7 @@ class RunResult:
     blocks: tuple[Block, ...]
     tests: dict[int, TestReport]
     directory: Path | None
-    federation: Federation
+    prepared: PreparedChain
     stores: Stores
     seconds: Mapping[int, float]
     attacks: Mapping[int, str]
@@ -96,12 +96,12 @@ class RunResult:
         last = self.tests[max(self.tests)]
         shown = "".join(f", test {name} {value:.4f}" for name, value in (last.metrics or last.values).items())
         rounds = show_count(self.state.height, "round")
-        return f"<RunResult of {self.federation.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
+        return f"<RunResult of {self.prepared.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
 
     @property
     def settings(self) -> list[dict[str, str]]:
         """One row per parameter that the run has read: its name ``parameter``, its ``value`` and its ``source``."""
-        return describe_settings(self.federation.settings)
+        return describe_settings(self.prepared.settings)
 
     @property
     def test_accuracy(self) -> float | None:
@@ -211,7 +211,7 @@ class RunResult:
         examples do not define it, such as the AUC of a single class.
         """
         metrics = self.tests[max(self.tests)].values
-        return measure_sites(self.federation.task, self.vector, self.test_set, self.test_groups, metrics)
+        return measure_sites(self.prepared.task, self.vector, self.test_set, self.test_groups, metrics)
 
     @cached_property
     def sites_alone(self) -> list[Row]:
@@ -223,22 +223,22 @@ class RunResult:
         """
         if self.splits is None:
             return []
-        task = self.federation.task
+        task = self.prepared.task
         is_private = self.state.params.privacy.noise
         get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
         rounds = [get_settings(height) for height in range(self.state.height)]
         metrics = self.tests[max(self.tests)].values
-        return measure_alone(task, self.federation.initial_model, self.splits, rounds, metrics)
+        return measure_alone(task, self.prepared.initial_model, self.splits, rounds, metrics)
 
     @cached_property
     def masks(self) -> dict[str, npt.NDArray[np.uint8]]:
         """For a segmentation, a test image of each site with its true mask and the last model's: (3, H, W) each."""
-        return segment_samples(self.federation.task, self.vector, self.test_set, self.test_groups)
+        return segment_samples(self.prepared.task, self.vector, self.test_set, self.test_groups)
 
     @cached_property
     def advice(self) -> list[str]:
         """What is wrong with the last model, such as a backdoor or that it always answers the same, and what to try."""
-        task = self.federation.task
+        task = self.prepared.task
         advice = list(describe_backdoors(self._trigger_results).values())
         if has_capability(task, AdvisingTask):
             advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
@@ -257,12 +257,12 @@ class RunResult:
 
     @cached_property
     def _trigger_results(self) -> list[TriggerResult]:
-        return measure_triggers(self.federation.task, self.vector, self.probes) if self.probes else []
+        return measure_triggers(self.prepared.task, self.vector, self.probes) if self.probes else []
 
     @cached_property
     def names(self) -> dict[bytes, str]:
         """The names of trainers and validators by their public keys, such as ``trainer 0``."""
-        validators = {item.public_key: f"validator {number}" for number, item in enumerate(self.federation.validators)}
+        validators = {item.public_key: f"validator {number}" for number, item in enumerate(self.prepared.validators)}
         return validators | {key: f"trainer {number}" for key, number in self._numbers.items()}
 
     @cached_property
@@ -302,7 +302,7 @@ class RunResult:
         return self._restore(self.best_vector)
 
     def _restore(self, vector: Vector) -> Any:
-        task = self.federation.task
+        task = self.prepared.task
         if not has_capability(task, ExportableTask):
             raise UsageError(
                 f"The task {task.name} describes its model only as a vector of numbers; use result.vector instead."
@@ -322,10 +322,10 @@ class RunResult:
         """Return the stored chain, for the functions of ``flobc.chain``."""
         if self.directory is None:
             reader = StoresReader(self.state.genesis, self.stores)
-            reader.keys = self.federation.validators
+            reader.keys = self.prepared.validators
             return reader
         return open_chain(self.directory)
 
     @cached_property
     def _numbers(self) -> dict[bytes, int]:
-        return {identity.public_key: number for number, identity in enumerate(self.federation.trainers)}
+        return {identity.public_key: number for number, identity in enumerate(self.prepared.trainers)}

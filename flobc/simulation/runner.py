@@ -38,7 +38,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.device import set_device
 from flobc.preparation.data_shards import Shards, build_shards, find_source
-from flobc.preparation.genesis_builder import Federation, build_federation, validate_same_model
+from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
 from flobc.preparation.resolve import describe_settings, end_at
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
@@ -113,7 +113,7 @@ def is_true(answer: object) -> bool:
     return isinstance(answer, bool | np.bool_) and bool(answer)
 
 
-def run_federation(
+def run_chain(
     settings: ResolvedSettings,
     task: Task,
     *,
@@ -135,21 +135,21 @@ def run_federation(
     probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
     observer = observer or Observer()
     observer.on_data(shards.describe(task))
-    federation = prepare_federation(settings, task, shards, root)
-    workers = settings.workers or count_workers(federation.genesis)
+    prepared = prepare_run(settings, task, shards, root)
+    workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
     is_serial = _needs_processes(task, shards)
     with (
-        open_stores(root, settings, federation) as stores,
-        tracking(trackers, federation) as results,
+        open_stores(root, settings, prepared) as stores,
+        tracking(trackers, prepared) as results,
         open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
         if root is not None:
             record_data(root, task, shards.splits)
             if not is_named:
-                record_fingerprint(root, federation, shards)
-        simulation = SimulationEngine(settings, EngineDeps(federation, shards, stores, recorder, workers, computing))
+                record_fingerprint(root, prepared, shards)
+        simulation = SimulationEngine(settings, EngineDeps(prepared, shards, stores, recorder, workers, computing))
         try:
             simulation.run(settings.rounds)
         finally:
@@ -163,7 +163,7 @@ def run_federation(
             blocks=tuple(block for block in blocks if block is not None),
             tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.collector.tests}.items())),
             directory=root,
-            federation=federation,
+            prepared=prepared,
             stores=stores,
             seconds=recorder.seconds,
             attacks=name_attackers(settings.attacks, settings.trainers),
@@ -218,12 +218,12 @@ def _build_worker_task(settings: ResolvedSettings, task: Task | None) -> Task:
 
 
 @contextmanager
-def tracking(trackers: Sequence[Tracker], federation: Federation) -> Iterator[dict[str, str]]:
+def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[dict[str, str]]:
     """Context manager: tell the trackers about the run, and at its end about the results that the caller enters."""
-    chain = {"chain": get_chain_id(federation.genesis).hex()}
-    facts = {row["parameter"]: row["value"] for row in describe_settings(federation.settings)}
+    chain = {"chain": get_chain_id(prepared.genesis).hex()}
+    facts = {row["parameter"]: row["value"] for row in describe_settings(prepared.settings)}
     for tracker in trackers:
-        tracker.start(federation.task.name, facts | dataclasses.asdict(federation.settings.training) | chain)
+        tracker.start(prepared.task.name, facts | dataclasses.asdict(prepared.settings.training) | chain)
     try:
         yield chain
     finally:
@@ -231,33 +231,33 @@ def tracking(trackers: Sequence[Tracker], federation: Federation) -> Iterator[di
             tracker.end(chain)
 
 
-def prepare_federation(settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None) -> Federation:
+def prepare_run(settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None) -> PreparedChain:
     """Return the federation of a new run, or of the one in ``root``, whose genesis keeps version, training and metric.
 
     **Raises** UsageError if anything else differs from the run in ``root``.
     """
-    federation = build_federation(settings, task)
+    prepared = prepare_chain(settings, task)
     if root is not None and is_run_directory(root):
         first = load_genesis(root)
         genesis = dataclasses.replace(
-            federation.genesis, version=first.version, training=first.training, metric=first.metric
+            prepared.genesis, version=first.version, training=first.training, metric=first.metric
         )
-        federation = dataclasses.replace(federation, genesis=genesis)
-        validate_same_run(root, federation)
-        validate_same_task(root, federation, shards)
-    get_monitored(federation.genesis, settings.monitor)  # refuses before anything is written
-    if has_room(federation.genesis, settings.trainers):
-        return federation
-    return dataclasses.replace(federation, initial_model=move_to_file(federation.initial_model))
+        prepared = dataclasses.replace(prepared, genesis=genesis)
+        validate_same_run(root, prepared)
+        validate_same_task(root, prepared, shards)
+    get_monitored(prepared.genesis, settings.monitor)  # refuses before anything is written
+    if has_room(prepared.genesis, settings.trainers):
+        return prepared
+    return dataclasses.replace(prepared, initial_model=move_to_file(prepared.initial_model))
 
 
-def validate_same_run(root: Path, federation: Federation) -> None:
+def validate_same_run(root: Path, prepared: PreparedChain) -> None:
     """Check that a directory contains this run. **Raises** UsageError if it contains a simulation or another chain."""
     validate_no_simulation(root)
     genesis = load_genesis(root)
-    if genesis != federation.genesis:
-        validate_same_model(federation.task, genesis)
-        if genesis.task == federation.genesis.task:
+    if genesis != prepared.genesis:
+        validate_same_model(prepared.task, genesis)
+        if genesis.task == prepared.genesis.task:
             validate_same_code(genesis.task, genesis.code)
         raise UsageError(
             f"The run in {root} was started with other settings, seed or model; "
@@ -267,7 +267,7 @@ def validate_same_run(root: Path, federation: Federation) -> None:
 
 @contextmanager
 def open_stores(
-    root: Path | None, settings: ResolvedSettings, federation: Federation, scenario: str | None = None
+    root: Path | None, settings: ResolvedSettings, prepared: PreparedChain, scenario: str | None = None
 ) -> Iterator[Stores]:
     """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
 
@@ -276,26 +276,26 @@ def open_stores(
 
     **Raises** UsageError if the directory holds a run with another genesis, or is in use.
     """
-    is_secret = scenario is None and (federation.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
+    is_secret = scenario is None and (prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
     if root is None:
-        updates_bytes = 4 * federation.genesis.model.size * settings.trainers * settings.rounds
+        updates_bytes = 4 * prepared.genesis.model.size * settings.trainers * settings.rounds
         keeps = scenario is None and updates_bytes <= KEPT_BYTES
         noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
-        stores = dataclasses.replace(build_memory_stores(federation.genesis, keeps_payloads=keeps), noise_key=noise_key)
-        yield stores if has_room(federation.genesis, settings.trainers) else move_to_disk(stores)
+        stores = dataclasses.replace(build_memory_stores(prepared.genesis, keeps_payloads=keeps), noise_key=noise_key)
+        yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
         if scenario is not None or not is_run_directory(root):
-            create_run_directory(root, settings, federation.genesis)
+            create_run_directory(root, settings, prepared.genesis)
         else:
-            validate_same_run(root, federation)
+            validate_same_run(root, prepared)
             if load_settings(root, settings.params) != settings:
                 save_settings(root, settings)
         record_machine(root, describe_machine())
         if scenario:
             write_atomically(root / SCENARIO, [scenario.encode()])
-        with open_file_stores(root, federation.genesis) as stores:
+        with open_file_stores(root, prepared.genesis) as stores:
             if scenario is None:
                 yield dataclasses.replace(stores, noise_key=open_noise_key(root) if is_secret else None)
             else:  # simulations are not resumed, so payloads need not survive a power failure

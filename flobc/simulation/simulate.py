@@ -14,7 +14,7 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
 from flobc.preparation.data_shards import Shards, build_shards
-from flobc.preparation.genesis_builder import Federation, build_genesis, derive_identities, list_sizes
+from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, list_sizes
 from flobc.preparation.resolve import fit_to_model
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
@@ -89,12 +89,12 @@ def run_simulation(
     observer = observer or Observer()
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
     observer.on_data(shards.describe(task))
-    federation = build_federation(simulation, task)
-    get_monitored(federation.genesis, simulation.settings.monitor)  # refuses before anything is written
+    prepared = prepare_chain(simulation, task)
+    get_monitored(prepared.genesis, simulation.settings.monitor)  # refuses before anything is written
     uses_processes = named and workers > 1 and gains_from_processes(simulation, task, shards)
     processes = open_processes(settings, task, workers if uses_processes else 1, is_named=named)
-    with open_stores(directory, settings, federation, simulation.text) as stores, processes as computing:
-        deps = EngineDeps(federation, shards, stores, observer, workers, computing)
+    with open_stores(directory, settings, prepared, simulation.text) as stores, processes as computing:
+        deps = EngineDeps(prepared, shards, stores, observer, workers, computing)
         simulated = FaultyEngine(simulation, deps)
         try:
             simulated.run(settings.rounds)
@@ -104,7 +104,7 @@ def run_simulation(
             for path in (directory, out):
                 if path is not None:
                     save_results(path, results)
-        verified = verify_chain(StoresReader(federation.genesis, stores), full=False)
+        verified = verify_chain(StoresReader(prepared.genesis, stores), full=False)
         return SimulationResult(results, simulated.state, verified)
 
 
@@ -114,7 +114,7 @@ def gains_from_processes(simulation: SimulationSpec, task: Task, shards: Shards)
     return awake >= MIN_FOR_PROCESSES and get_device().type == "cpu" and prefers_many(task, shards.test)
 
 
-def build_federation(simulation: SimulationSpec, task: Task) -> Federation:
+def prepare_chain(simulation: SimulationSpec, task: Task) -> PreparedChain:
     """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
     trainers, validators = derive_identities(settings)
@@ -123,7 +123,7 @@ def build_federation(simulation: SimulationSpec, task: Task) -> Federation:
     added = list_joiners(simulation.scenario, settings, "validator")
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
     genesis, initial = build_genesis(settings, task, members, first, list_sizes(settings, task, trainers))
-    return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
+    return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
 def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: Shards) -> Results:

@@ -21,7 +21,7 @@ from flobc.errors import UsageError
 from flobc.frameworks.thread_limits import limited_threads
 from flobc.node.joint_scoring import train_briefly
 from flobc.preparation.data_shards import Shards
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.report.machine_info import describe_machine
 from flobc.task_api.calls import measure
 from flobc.task_api.capabilities import ExplainedTask, has_capability
@@ -36,14 +36,14 @@ _TOLERANCE = 1e-6
 Fingerprint = dict[str, float]
 
 
-def record_fingerprint(root: Path, federation: Federation, shards: Shards) -> None:
+def record_fingerprint(root: Path, prepared: PreparedChain, shards: Shards) -> None:
     """Store the fingerprint in a run without blocks. A task with an encoding has digests of its data instead."""
-    if not load_height(root) and not has_capability(federation.task, ExplainedTask):
-        stored = {"machine": _describe_machine(federation), "fingerprint": _compute(federation, shards)}
+    if not load_height(root) and not has_capability(prepared.task, ExplainedTask):
+        stored = {"machine": _describe_machine(prepared), "fingerprint": _compute(prepared, shards)}
         write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
 
 
-def validate_same_task(root: Path, federation: Federation, shards: Shards) -> None:
+def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> None:
     """Check that the task computes what it did when the run began. Warn if a difference may have another cause.
 
     **Raises** UsageError, and DataError if the stored fingerprint is damaged.
@@ -52,12 +52,12 @@ def validate_same_task(root: Path, federation: Federation, shards: Shards) -> No
     if stored is None or not load_height(root):
         return
     machine, before = stored
-    now = _compute(federation, shards)
+    now = _compute(prepared, shards)
     if unmatched := sorted(before.keys() ^ now.keys()):
         logger.warning(
             "The task %s has changed since the run in %s began: %s was measured only then or only now. Earlier rounds "
             "keep their figures, and blocks their metric; for new ones, choose another directory.",
-            federation.task.name,
+            prepared.task.name,
             root,
             unmatched[0],
         )
@@ -65,12 +65,12 @@ def validate_same_task(root: Path, federation: Federation, shards: Shards) -> No
     if name is None:
         return
     found = (
-        f"The task {federation.task.name} differs from the one with which the run in {root} began: {name} is "
+        f"The task {prepared.task.name} differs from the one with which the run in {root} began: {name} is "
         f"{now[name]:.7g}, but was {before[name]:.7g}"
     )
-    if machine != _describe_machine(federation):
+    if machine != _describe_machine(prepared):
         logger.warning("%s. The run continues, because another machine or other packages may be the cause.", found)
-    elif _find_difference({name: now[name]}, _compute(federation, shards)):
+    elif _find_difference({name: now[name]}, _compute(prepared, shards)):
         logger.warning("%s. The run continues, because the task's results vary from call to call.", found)
     else:
         raise UsageError(
@@ -78,13 +78,13 @@ def validate_same_task(root: Path, federation: Federation, shards: Shards) -> No
         )
 
 
-def _compute(federation: Federation, shards: Shards) -> Fingerprint:
-    task = federation.task
-    model = federation.initial_model
-    if federation.genesis.params.privacy.noise:  # nothing is computed from training examples without noise
+def _compute(prepared: PreparedChain, shards: Shards) -> Fingerprint:
+    task = prepared.task
+    model = prepared.initial_model
+    if prepared.genesis.params.privacy.noise:  # nothing is computed from training examples without noise
         shard, settings = shards.validators[0], task.default_settings
     else:
-        shard, settings = shards.trainers[0], decode_train_settings(federation.genesis.training)
+        shard, settings = shards.trainers[0], decode_train_settings(prepared.genesis.training)
     with limited_threads(), np.errstate(all="ignore"):
         change = train_briefly(task, model, shard, replace(settings, round=1), seed=0)
         tested = measure(task, model, shards.test) if len(shards.test) else {}
@@ -102,8 +102,8 @@ def _find_difference(before: Fingerprint, now: Fingerprint) -> str | None:
     return next((name for name in shared if not np.isclose(now[name], before[name], _TOLERANCE, 0, True)), None)
 
 
-def _describe_machine(federation: Federation) -> str:
-    return f"{describe_machine()}; device {federation.settings.device}"
+def _describe_machine(prepared: PreparedChain) -> str:
+    return f"{describe_machine()}; device {prepared.settings.device}"
 
 
 def _read(stored: Any) -> tuple[str, Fingerprint]:

@@ -65,21 +65,21 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
     """JOINT-3: computed again with numpy, also for a rule that is not the mean."""
     simulation = Simulation(build_settings(params={"codec": codec, "rule": rule}, rounds=2))
     simulation.run()
-    genesis, block = simulation.federation.genesis, simulation.get_block(2)
+    genesis, block = simulation.prepared.genesis, simulation.get_block(2)
     parent, model = (simulation.stores.models.get(simulation.get_block(at).header.model) for at in (1, 2))
-    last_step = parent - simulation.federation.initial_model
+    last_step = parent - simulation.prepared.initial_model
     engine = UpdateEngine(genesis, PayloadReader(genesis, ()))
     payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
     coding = (engine.layout, engine.steps.codec, genesis.model.chunk_size)
     updates = [decode_update(chunks, *coding).update for chunks in payloads]
-    settings = replace(simulation.federation.settings.training, epochs=1, steps=None)
+    settings = replace(simulation.prepared.settings.training, epochs=1, steps=None)
 
     def train(vector: np.ndarray, height: int, shard: flobc.Examples) -> np.ndarray:
         key = simulation.get_block(height).header.model + height.to_bytes(8)
         change = task.train(vector, shard, settings, derive_seed(0, "reference", key.hex())).vector - vector
         return change / np.linalg.norm(change)
 
-    for identity, shard in zip(simulation.federation.validators, simulation.shards.validators, strict=True):
+    for identity, shard in zip(simulation.prepared.validators, simulation.shards.validators, strict=True):
         own = block.body.passes[-1].measurements[identity.public_key]
         losses = [task.evaluate(vector, shard).loss for vector in (parent, model)]
         assert [to_float(own.parent), to_float(own.model)] == pytest.approx(losses)
@@ -222,7 +222,7 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
         if digest != old:
             return get(digest)
         asked.append(digest)
-        assert len(asked) <= len(simulation.federation.validators), "an assessment was tried again"
+        assert len(asked) <= len(simulation.prepared.validators), "an assessment was tried again"
         raise error
 
     monkeypatch.setattr(simulation.stores.models, "get", fetch)

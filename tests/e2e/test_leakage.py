@@ -47,8 +47,8 @@ def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: An
     result = run(
         task="digits:mlp", rounds=1, encryption=payloads == "encrypted", directory=folder / payloads, **changes
     )
-    settings = result.federation.settings
-    chain = ObservedChain(folder / payloads, result.federation, folder)
+    settings = result.prepared.settings
+    chain = ObservedChain(folder / payloads, result.prepared, folder)
     evaluation = LeakageEvaluation(chain, build_shards(settings, get_task(settings.task)), settings.seed)
     actual = {attack: evaluation.measure(attack) for attack in attacks}
     return {

@@ -16,7 +16,7 @@ from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.runner import open_stores
@@ -71,9 +71,9 @@ def test_nobody_can_compute_the_noise_of_a_run():
 def test_a_killed_run_repeats_its_noise(tmp_path):
     """PRIV-14: two updates with different noise would reveal more than one."""
     settings, task = resolve(read_values(OPTIONS))
-    federation, shards = build_federation(settings, task), build_shards(settings, task)
-    with open_stores(tmp_path / "one", settings, federation) as stores:
-        simulation = SimulationEngine(settings, EngineDeps(federation, shards, KillSwitch(7).guard(stores), Observer()))
+    prepared, shards = prepare_chain(settings, task), build_shards(settings, task)
+    with open_stores(tmp_path / "one", settings, prepared) as stores:
+        simulation = SimulationEngine(settings, EngineDeps(prepared, shards, KillSwitch(7).guard(stores), Observer()))
         with closing(simulation), pytest.raises(Killed):
             simulation.run(settings.rounds)
     shutil.copytree(tmp_path / "one", tmp_path / "two")

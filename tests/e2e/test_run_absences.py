@@ -107,7 +107,7 @@ def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
     state = simulation.run()
     assert simulation.verify().height == 2
     assert {item.reason for block in simulation.blocks for item in block.body.decisions} == {reason}
-    assert {block.header.model for block in simulation.blocks} == {simulation.federation.genesis.initial_model}
+    assert {block.header.model for block in simulation.blocks} == {simulation.prepared.genesis.initial_model}
     # Joint scoring blames no trainer for what most of them do (JOINT-6), so some can gain a reserve.
     highest = state.params.trust.cap if reason is Reason.BACKSTOP else INITIAL_TRUST
     assert all(0 < entry.trust <= highest for entry in state.core.trust.entries.values())
@@ -122,7 +122,7 @@ def test_as_many_silent_validators_as_are_tolerated_stop_nothing(
     simulation = Simulation(build_settings(scheme, validators=validators))
     simulation.run(3, ForgedRun, silent=frozenset(silent))
     assert simulation.verify().height == 3
-    missing = {simulation.federation.validators[index].public_key for index in silent}
+    missing = {simulation.prepared.validators[index].public_key for index in silent}
     assert not missing & {seal.validator for block in simulation.blocks for seal in block.certificate}
 
 

@@ -31,7 +31,7 @@ def test_resnet18_completes_a_round() -> None:
     )
     simulation = Simulation(settings, task)
     simulation.run()
-    assert simulation.federation.genesis.model.size == 11_173_962
+    assert simulation.prepared.genesis.model.size == 11_173_962
     assert [item.reason for item in simulation.get_block(1).body.decisions] == [Reason.ACCEPTED] * 3
-    assert simulation.get_block(1).header.model != simulation.federation.genesis.initial_model
+    assert simulation.get_block(1).header.model != simulation.prepared.genesis.initial_model
     assert simulation.verify().height == 1

@@ -48,7 +48,7 @@ def test_regression_on_targets_as_they_are() -> None:
     task = TorchTask("diabetes", lambda: nn.Linear(10, 1), load, settings, loss="mse")
     # plain averaging has no server optimiser either
     result = run(task=task, server_optimizer="none", trainers=3, validators=4, rounds=20, workers=1)
-    plain = average_plainly(task, result.federation.settings)
+    plain = average_plainly(task, result.prepared.settings)
     assert result.tests[max(result.tests)].loss == pytest.approx(plain.loss, rel=0.03)
 
 

@@ -17,7 +17,7 @@ from flobc.chain.round_observers import Observer
 from flobc.chain.verification import verify_chain
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.messages import Seal, compute_update_id, decode_record
@@ -130,10 +130,10 @@ def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes
 
 def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
     """A run in a directory, killed: only the operating system closes its files."""
-    federation, shards = build_federation(settings, task), build_shards(settings, task)
-    with open_stores(root, settings, federation) as stores:
+    prepared, shards = prepare_chain(settings, task), build_shards(settings, task)
+    with open_stores(root, settings, prepared) as stores:
         guarded = KillSwitch(writes).guard(stores)
-        simulation = SimulationEngine(settings, EngineDeps(federation, shards, guarded, Observer(), 2))
+        simulation = SimulationEngine(settings, EngineDeps(prepared, shards, guarded, Observer(), 2))
         try:
             with suppress(Killed):
                 simulation.run(settings.rounds)

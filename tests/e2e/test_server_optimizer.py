@@ -115,7 +115,7 @@ def test_a_late_validator_fetches_the_moments_like_a_model():
     result = run_regression(rounds=3, server_optimizer="adam")
     genesis, stores, (_, parent, block) = result.state.genesis, result.stores, result.blocks
     own = MemoryModels()
-    reader = PayloadReader(genesis, result.federation.validators)
+    reader = PayloadReader(genesis, result.prepared.validators)
     models = FetchedModels(own, stores.models.get)
     engine = LearningEngine(Regression(), genesis, models, stores.payloads.get, reader=reader)
     assert engine.aggregate(build_closed_round(block, engine.genesis.params), parent.header) == block.result
@@ -141,7 +141,7 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
     """AGG-45. An observer computes the same plain aggregate from the public moments."""
     result = run_regression(rounds=2, server_optimizer="yogi")
     genesis, (first, second) = result.state.genesis, result.blocks
-    engine = UpdateEngine(genesis, PayloadReader(genesis, result.federation.validators))
+    engine = UpdateEngine(genesis, PayloadReader(genesis, result.prepared.validators))
     parent, inputs = result.stores.models.get(first.header.model), get_inputs(second.body)
     sources = Sources(lambda update, _: engine.read(result.stores.payloads.get(update)), result.stores.models.get)
     assert engine.aggregate(genesis.params, inputs, parent, first.header.optimizer, sources).result == second.result

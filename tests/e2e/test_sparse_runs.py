@@ -19,7 +19,7 @@ from flobc.chain.readers import open_chain
 from flobc.errors import UsageError, VerificationError
 from flobc.node.aggregation import find_result_defect
 from flobc.node.local_update import find_mechanism
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import COMPRESS_FROM, choose_codec, fit_to_model, resolve
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
@@ -161,14 +161,14 @@ def test_a_sample_that_is_too_small_to_hide_an_update_is_warned_of(
     caplog: pytest.LogCaptureFixture, options: dict, is_warned: bool
 ) -> None:
     settings = resolve_keywords(**{"task": TASK, "trainers": 10, "participation": "10%", **options})
-    build_federation(settings, get_task(TASK))
+    prepare_chain(settings, get_task(TASK))
     assert ("draws only 1 of the 10 trainers" in caplog.text, bool(caplog.text)) == (is_warned, is_warned)
 
 
 def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
     """PRIV-12."""
     settings = resolve_keywords(**{"trainers": 20, "participation": "25%", "dp_epsilon": 8})
-    assert find_mechanism(build_federation(settings, get_task(settings.task)).genesis).trainers == 5
+    assert find_mechanism(prepare_chain(settings, get_task(settings.task)).genesis).trainers == 5
 
 
 @pytest.mark.parametrize(

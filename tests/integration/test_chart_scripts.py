@@ -12,7 +12,7 @@ import pytest
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.clients import open_client
 from flobc.ports.topics import get_topic_names
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.encoding import encode
 from flobc.tasks import get_task
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture
@@ -43,7 +43,7 @@ def list_topics(address: str) -> set[str]:
 @pytest.fixture
 def chain(tmp_path: Path) -> tuple[Path, str]:
     """A folder with a chain's genesis, and the name of its log."""
-    genesis = build_federation(make_settings(task="synthetic"), get_task("synthetic")).genesis
+    genesis = prepare_chain(make_settings(task="synthetic"), get_task("synthetic")).genesis
     (tmp_path / "genesis").write_bytes(encode(genesis))
     return tmp_path, get_topic_names(genesis)[0]
 

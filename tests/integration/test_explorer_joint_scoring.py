@@ -70,7 +70,7 @@ def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypat
 
 def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult, address: str) -> None:
     row = next(row for row in result.notices if row["kind"] == "left_out")
-    opening, honest = row["message"].partition(",")[0], result.federation.trainers[0].public_key.hex()
+    opening, honest = row["message"].partition(",")[0], result.prepared.trainers[0].public_key.hex()
     assert opening in httpx.get(address).text
     assert opening in httpx.get(f"{address}/trainers/{row['keys'][0]}").text
     assert opening not in httpx.get(f"{address}/trainers/{honest}").text

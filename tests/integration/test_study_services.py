@@ -14,7 +14,7 @@ from flobc.adapters.filesystem.key_files import create_private_file, encode_key
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.cli.main import main
 from flobc.ops.local.free_ports import find_free_port
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import encode
 from flobc.studies.consent import derive_node_seed
@@ -30,12 +30,12 @@ HOST = "127.0.0.1"
 
 def write_study(folder):
     request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp"}
-    sandbox = build_federation(*resolve(request, get_task("synthetic")))
-    _, chain = start_study(sandbox, files=None, purpose=f"Test {uuid.uuid4()}")
+    seeded = prepare_chain(*resolve(request, get_task("synthetic")))
+    _, chain = start_study(seeded, files=None, purpose=f"Test {uuid.uuid4()}")
     (folder / "genesis").write_bytes(encode(chain.genesis))
     (folder / "study.json").write_bytes(chain.proof)
     (folder / "initial").mkdir()
-    FileModels(folder / "initial").put(chain.genesis.initial_model, sandbox.initial_model)
+    FileModels(folder / "initial").put(chain.genesis.initial_model, seeded.initial_model)
     for name in CONSENTED:
         for role in ("trainer", "validator"):
             seed = derive_node_seed(KEYS[name], chain.study.proposed.id, role)

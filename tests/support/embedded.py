@@ -12,7 +12,7 @@ from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import Federation, build_federation
+from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.simulation.engine import EngineDeps, SimulationEngine
@@ -52,9 +52,9 @@ class Simulation:
 
     def __init__(self, settings: ResolvedSettings, task: Task = numpy_task, stores: Stores | None = None) -> None:
         self.settings = settings
-        self.federation: Federation = build_federation(settings, task)
+        self.prepared: PreparedChain = prepare_chain(settings, task)
         self.shards = build_shards(settings, task)
-        self.stores = stores or build_memory_stores(self.federation.genesis)
+        self.stores = stores or build_memory_stores(self.prepared.genesis)
         self.recorder = RoundRecorder()
 
     def run(
@@ -64,7 +64,7 @@ class Simulation:
         observer: Observer = self.recorder
         simulation = kind(
             self.settings,
-            EngineDeps(self.federation, self.shards, self.stores, observer, self.settings.workers),
+            EngineDeps(self.prepared, self.shards, self.stores, observer, self.settings.workers),
             **seams,
         )
         try:
@@ -83,7 +83,7 @@ class Simulation:
         return block
 
     def trainer_key(self, index: int) -> bytes:
-        return self.federation.trainers[index].public_key
+        return self.prepared.trainers[index].public_key
 
     def get_decisions(self, index: int) -> list[Decision]:
         """Everything decided on a trainer's updates, by its index."""
@@ -92,7 +92,7 @@ class Simulation:
 
     def verify(self) -> VerifyReport:
         """Recompute the whole chain, and require that nothing was skipped and nothing was rejected for a fork."""
-        report = verify_chain(StoresReader(self.federation.genesis, self.stores), full=True)
+        report = verify_chain(StoresReader(self.prepared.genesis, self.stores), full=True)
         assert report.complete
         assert report.height == len(self.blocks)
         assert report.recomputed == tuple(range(1, report.height + 1))

@@ -37,7 +37,7 @@ class ForgedRun(SimulationEngine):
         super().__init__(settings, deps)
 
     def get_identity(self, index: int) -> Identity:
-        return self._deps.federation.trainers[index]
+        return self._deps.prepared.trainers[index]
 
     def _build_validator(self, index: int) -> ValidatorNode:
         return SilentValidator() if index in self.silent else super()._build_validator(index)

@@ -31,7 +31,7 @@ from flobc.node.scorer import LocalScorer
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.ports.telemetry import NO_TRACES, Meter, Tracer
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity
@@ -123,13 +123,13 @@ class ServiceSimulation:
     def __init__(self, settings: ResolvedSettings, directory: Path, *, is_study: bool = False) -> None:
         self.settings, self.directory = settings, directory
         self.task = get_task(settings.task)
-        self.federation = build_federation(settings, self.task)
-        self.chain = ServiceChain(self.federation.genesis)
+        self.prepared = prepare_chain(settings, self.task)
+        self.chain = ServiceChain(self.prepared.genesis)
         if is_study:
-            self.federation, self.chain = start_study(self.federation)
-        self.genesis = self.federation.genesis
+            self.prepared, self.chain = start_study(self.prepared)
+        self.genesis = self.prepared.genesis
         self.shards = build_shards(settings, self.task)
-        self.identities = list(self.federation.trainers)
+        self.identities = list(self.prepared.trainers)
         self.trainer_shards = list(self.shards.trainers)
         self.joins: dict[int, Join | None] = {}
         self.broker = MemoryBroker()
@@ -146,10 +146,10 @@ class ServiceSimulation:
         self.snapshots: dict[int, Snapshots] = {}
         self.repeats_updates = False
         self.open_topics()
-        self._validator_models = [self._build_models() for _ in self.federation.validators]
-        self.validator_payloads = [MemoryPayloads() for _ in self.federation.validators]
-        self.validator_seals = [MemorySeals() for _ in self.federation.validators]
-        self._validator_steps = [MemorySteps() for _ in self.federation.validators]
+        self._validator_models = [self._build_models() for _ in self.prepared.validators]
+        self.validator_payloads = [MemoryPayloads() for _ in self.prepared.validators]
+        self.validator_seals = [MemorySeals() for _ in self.prepared.validators]
+        self._validator_steps = [MemorySteps() for _ in self.prepared.validators]
         self.fetched: Counter[str] = Counter()
         """How many steps and whole models all trainers have fetched."""
         self._open_ledger(MemoryModels())
@@ -184,7 +184,7 @@ class ServiceSimulation:
 
     def _build_models(self) -> MemoryModels:
         models = MemoryModels()
-        models.put(self.genesis.initial_model, self.federation.initial_model)
+        models.put(self.genesis.initial_model, self.prepared.initial_model)
         return models
 
     def fetch_model(self, digest: bytes) -> NDArray[np.float32] | None:
@@ -194,10 +194,10 @@ class ServiceSimulation:
 
     def start(self) -> None:
         """Start everybody."""
-        for index in range(len(self.federation.validators)):
+        for index in range(len(self.prepared.validators)):
             self.start_validator(index)
         self.start_ledger()
-        for index in range(len(self.federation.trainers)):
+        for index in range(len(self.prepared.trainers)):
             self.start_trainer(index)
 
     def start_validator(self, index: int) -> None:
@@ -208,7 +208,7 @@ class ServiceSimulation:
             models = FetchedModels(self._validator_models[index], self.fetch_model, loop.stopping)
             payloads = self.validator_payloads[index]
             reading = self.open_reading_stores(index)
-            reader = PayloadReader(self.genesis, [self.federation.validators[index]], stores=reading)
+            reader = PayloadReader(self.genesis, [self.prepared.validators[index]], stores=reading)
             engine = LearningEngine(
                 self.task, self.genesis, models, payloads.get, reader=reader, steps=self._validator_steps[index]
             )
@@ -216,11 +216,11 @@ class ServiceSimulation:
             self.snapshots[index] = snapshots
             snapshot = snapshots.load(build_initial_state(self.genesis).chain)
             start = find_validator_start(
-                self.genesis, topics, snapshot, self.ask, self.federation.validators[index].public_key
+                self.genesis, topics, snapshot, self.ask, self.prepared.validators[index].public_key
             )
             parts = ServiceParts(
                 self.chain,
-                self.federation.validators[index],
+                self.prepared.validators[index],
                 LocalScorer(engine, self.shards.validators[index]),
                 payloads,
                 self.validator_seals[index],

@@ -11,7 +11,7 @@ from flobc.protocol.params import PICO, AggregationParams, ChainParams, Optimize
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 from flobc.simulation.run_result import RunResult
-from flobc.simulation.runner import run_federation
+from flobc.simulation.runner import run_chain
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 
@@ -44,6 +44,4 @@ def run_exactly(
     settings: ResolvedSettings, task: Task | None = None, directory: Path | None = None, **options: Any
 ) -> RunResult:
     """Run with exactly these settings."""
-    return run_federation(
-        settings, task or get_task(settings.task), is_named=task is None, directory=directory, **options
-    )
+    return run_chain(settings, task or get_task(settings.task), is_named=task is None, directory=directory, **options)

@@ -1,4 +1,4 @@
-"""Turn a sandbox's chain into a study of east, north and south. West is invited, but does not answer."""
+"""Turn a seeded's chain into a study of east, north and south. West is invited, but does not answer."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -7,7 +7,7 @@ from flobc.chain.export import export_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import Federation, build_federation
+from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.identity import Identity
 from flobc.runtime.study_guard import ServiceChain
@@ -22,10 +22,10 @@ CONSENTED = NAMES[:3]
 ROUNDS = 3
 
 
-def start_study(sandbox: Federation, **changes) -> tuple[Federation, ServiceChain]:
-    """Return the sandbox with the study's genesis and keys, in the order of ``CONSENTED``, and the study's chain."""
+def start_study(seeded: PreparedChain, **changes) -> tuple[PreparedChain, ServiceChain]:
+    """Return the seeded with the study's genesis and keys, in the order of ``CONSENTED``, and the study's chain."""
     sites = Sites()
-    genesis = replace(sandbox.genesis, trainers=(), validators=())
+    genesis = replace(seeded.genesis, trainers=(), validators=())
     changes = {"files": CODE, "rounds": ROUNDS, "min_sites": genesis.params.sync.min_updates, **changes}
     proposal = build_proposal(genesis=genesis, **changes)
     sites.propose(proposal, CONSENTED)
@@ -37,16 +37,16 @@ def start_study(sandbox: Federation, **changes) -> tuple[Federation, ServiceChai
         for role in ("trainer", "validator")
     }
     proof = encode_document(sites.states["south"].find(study.proposed.id).proof)
-    return replace(sandbox, genesis=study.genesis, **nodes), ServiceChain(study.genesis, study, proof)
+    return replace(seeded, genesis=study.genesis, **nodes), ServiceChain(study.genesis, study, proof)
 
 
 def export_study(out: Path, height: int = ROUNDS, task=None, **changes) -> ServiceChain:
     """Train a study up to ``height``, and export its chain. ``changes`` are those of the proposal."""
     request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp"}
     settings, task = resolve(request, task or build_task())
-    federation, chain = start_study(build_federation(settings, task), **changes)
-    with open_stores(None, settings, federation) as stores:
-        parts = EngineDeps(federation, build_shards(settings, task), stores, Observer(), 1, None)
+    prepared, chain = start_study(prepare_chain(settings, task), **changes)
+    with open_stores(None, settings, prepared) as stores:
+        parts = EngineDeps(prepared, build_shards(settings, task), stores, Observer(), 1, None)
         engine = SimulationEngine(settings, parts)
         try:
             engine.run(height)

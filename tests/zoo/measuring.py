@@ -75,7 +75,7 @@ def compare(architecture: Architecture, seeds: int) -> Comparison:
         result = run(settings, task=task)
         last = result.tests[max(result.tests)]
         ours.append(Evaluation(last.loss, last.accuracy, 0))
-        plain.append(average_plainly(task, result.federation.settings))
+        plain.append(average_plainly(task, result.prepared.settings))
     measure = architecture.measure
     return Comparison(measure, *([getattr(item, measure) for item in actual] for actual in (ours, plain)))
 
@@ -99,7 +99,7 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     export_model(reader, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
         actual, last = (
-            _evaluate_file(task, result.federation.settings, directory / "model.safetensors"),
+            _evaluate_file(task, result.prepared.settings, directory / "model.safetensors"),
             result.tests[2],
         )
         assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)

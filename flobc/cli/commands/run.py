@@ -64,11 +64,11 @@ from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, release_freed_memory
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.simulation.run_result import Row, RunResult
-from flobc.simulation.runner import run_federation
+from flobc.simulation.runner import run_chain
 from flobc.task_api.task import Task
 from flobc.text.formatting import show_count
 
@@ -163,7 +163,7 @@ def run(
         keep_freed_memory()
         try:
             with shown:
-                result = run_federation(plan.settings, plan.task, is_named=True, directory=root, observer=progress)
+                result = run_chain(plan.settings, plan.task, is_named=True, directory=root, observer=progress)
         except KeyboardInterrupt:
             console.say(describe_stop(plan.settings, root))
             raise
@@ -189,7 +189,7 @@ def print_settings(given: Given, root: Path | None, console: Console) -> None:
     else:
         settings, task = resolve(given)
         build_attacks(settings)
-        settings = build_federation(settings, task).settings  # the codec follows from the model
+        settings = prepare_chain(settings, task).settings  # the codec follows from the model
     rows = describe_settings(settings)
     console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
 
@@ -226,7 +226,7 @@ def print_end(
     settings: ResolvedSettings, result: RunResult, alone: Sequence[Row], seconds: float, console: Console
 ) -> None:
     """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
-    keys = [identity.public_key for identity in result.federation.trainers]
+    keys = [identity.public_key for identity in result.prepared.trainers]
     admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
     trainers = [(index, trainer, result.attacks.get(index)) for index, trainer in admitted.items()]
     summary = {

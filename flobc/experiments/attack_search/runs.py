@@ -26,7 +26,7 @@ from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.runner import open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
-from flobc.simulation.simulate import build_federation
+from flobc.simulation.simulate import prepare_chain
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 
@@ -103,10 +103,10 @@ class Simulator:
         task = self._loaded = self._loaded or get_task(settings.task)
         if settings.seed not in self._shards:
             self._shards = {settings.seed: build_shards(settings, task)}
-        federation = build_federation(simulation, task)
+        prepared = prepare_chain(simulation, task)
         stopped = ""
-        with open_stores(None, settings, federation, simulation.text) as stores:
-            deps = EngineDeps(federation, self._shards[settings.seed], stores, Observer(), 1, tests_from=tests_from)
+        with open_stores(None, settings, prepared, simulation.text) as stores:
+            deps = EngineDeps(prepared, self._shards[settings.seed], stores, Observer(), 1, tests_from=tests_from)
             engine = FaultyEngine(simulation, deps)
             try:
                 engine.run(settings.rounds)
@@ -117,16 +117,14 @@ class Simulator:
             finally:
                 engine.close()
             blocks = [block for block in map(stores.blocks.get, range(1, engine.state.height + 1)) if block is not None]
-        names = {key.public_key: f"trainer {index}" for index, key in enumerate(federation.trainers)}
-        names |= {key.public_key: f"validator {index}" for index, key in enumerate(federation.validators)}
-        attackers = {federation.trainers[index].public_key for index in engine.attacks}
+        names = {key.public_key: f"trainer {index}" for index, key in enumerate(prepared.trainers)}
+        names |= {key.public_key: f"validator {index}" for index, key in enumerate(prepared.validators)}
+        attackers = {prepared.trainers[index].public_key for index in engine.attacks}
         shares = sum(item.share for block in blocks for item in block.body.decisions if item.trainer in attackers)
         notices = NoticeWatch(engine.state.params, blocks[-WINDOW:]).list_notices()
         parties = {key for notice in notices for key in notice.parties}
         lies = map(split_share, simulation.scenario.attacks.validators)
-        liars = {
-            federation.validators[at].public_key for at in choose_attackers(lies, settings.validators, "validator")
-        }
+        liars = {prepared.validators[at].public_key for at in choose_attackers(lies, settings.validators, "validator")}
         tests = dict(sorted(engine.collector.tests.items()))
         return Outcome(
             heights=list(tests),

@@ -29,7 +29,7 @@ from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedC
 from flobc.frameworks.pytorch.batches import list_used
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import Shards
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.task_api.task import Examples, concatenate
 
 MAX_PICTURES = 8
@@ -73,10 +73,10 @@ class LeakageEvaluation:
     @cached_property
     def background(self) -> BackgroundKnowledge:
         """What every attacker knows. Its sample of similar examples is the validators' data."""
-        federation = self.chain.federation
+        prepared = self.chain.prepared
         sample = concatenate(list(self.shards.validators))
-        training = federation.settings.training.at_round(self.last.block.height - 1)
-        return BackgroundKnowledge(federation.task, federation.genesis.model, training, sample)
+        training = prepared.settings.training.at_round(self.last.block.height - 1)
+        return BackgroundKnowledge(prepared.task, prepared.genesis.model, training, sample)
 
     @cached_property
     def last(self) -> PublicRound:
@@ -112,12 +112,12 @@ class LeakageEvaluation:
 
     def attack(self, attack: str, holdings: PartyView, victims: Sequence[int]) -> Result:
         """Attack some trainers from one position."""
-        genesis = self.chain.federation.genesis
-        training = self.chain.federation.settings.training
+        genesis = self.chain.prepared.genesis
+        training = self.chain.prepared.settings.training
         known = list_changes(genesis, holdings, training, self.last)
         results = []
         for victim in victims:
-            key = self.chain.federation.trainers[victim].public_key
+            key = self.chain.prepared.trainers[victim].public_key
             causes = [item for item in known if key in item.trainers]
             if causes:  # otherwise the update was rejected, so no model depends on it, and it cannot be decrypted
                 closest = min(causes, key=lambda item: len(item.trainers))
@@ -151,7 +151,7 @@ class LeakageEvaluation:
         shard = self.shards.trainers[trainer]
         base = self.last.block.height - 1
         seed = derive_seed(self.seed, "train", trainer, base, 0)
-        return shard[list_used(len(shard), self.chain.federation.settings.training, seed)]
+        return shard[list_used(len(shard), self.chain.prepared.settings.training, seed)]
 
     def _choose_others(self, trainer: int, count: int) -> list[Examples]:
         """Return several random sets of ``count`` examples from which nobody learnt."""
@@ -160,10 +160,10 @@ class LeakageEvaluation:
         return [test[rng.permutation(len(test))[:count]] for _ in range(_GUESSES)]
 
 
-def attack_chain(root: Path, federation: Federation, shards: Shards, seed: int, attack: str) -> dict[str, Any]:
+def attack_chain(root: Path, prepared: PreparedChain, shards: Shards, seed: int, attack: str) -> dict[str, Any]:
     """Return what an attack finds from each position on the chain in the run's directory ``root``, as JSON data."""
     with TemporaryDirectory(prefix="flobc-leakage-") as folder:
-        return LeakageEvaluation(ObservedChain(root, federation, Path(folder)), shards, seed).measure(attack)
+        return LeakageEvaluation(ObservedChain(root, prepared, Path(folder)), shards, seed).measure(attack)
 
 
 def _average(values: Sequence[float | None]) -> float | None:

@@ -15,7 +15,7 @@ from flobc.chain.readers import ChainReader, open_chain
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.stores import Payload
-from flobc.preparation.genesis_builder import Federation
+from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
 from flobc.protocol.quorum import get_fault_tolerance
@@ -26,13 +26,13 @@ class ObservedChain:
     """A finished chain in a run's directory, with the keys of all parties. ``folder`` is for the exports."""
 
     root: Path
-    federation: Federation
+    prepared: PreparedChain
     folder: Path
 
     def open(self) -> ChainReader:
         """Open the chain with the keys of all validators."""
         reader = open_chain(self.root)
-        reader.keys = self.federation.validators
+        reader.keys = self.prepared.validators
         return reader
 
 
@@ -89,18 +89,18 @@ def view_from_topics(
 
 def view_from_trainer(chain: ObservedChain) -> PartyView:
     """Return what the last trainer holds: the topics, and the secrets of its own updates."""
-    everything = view_from_topics(chain, chain.federation.validators)
+    everything = view_from_topics(chain, chain.prepared.validators)
     own = {}
     for update, payload in everything.payloads.items():
-        is_own = payload.header.trainer == chain.federation.trainers[-1].public_key
-        if is_own and chain.federation.genesis.params.payloads != "open":
+        is_own = payload.header.trainer == chain.prepared.trainers[-1].public_key
+        if is_own and chain.prepared.genesis.params.payloads != "open":
             own[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
     return view_from_topics(chain, secrets=own)
 
 
 def view_from_validators(chain: ObservedChain) -> PartyView:
     """Return what the most validators that may be dishonest hold together: the topics, and their keys."""
-    validators = chain.federation.validators
+    validators = chain.prepared.validators
     return view_from_topics(chain, validators[: max(1, get_fault_tolerance(len(validators)))])
 
 
@@ -108,7 +108,7 @@ POSITIONS: dict[str, Callable[[ObservedChain], PartyView]] = {
     "outsider": view_from_export,
     "kafka_host": view_from_topics,
     "trainer": view_from_trainer,
-    "validator": lambda chain: view_from_topics(chain, chain.federation.validators[:1]),
+    "validator": lambda chain: view_from_topics(chain, chain.prepared.validators[:1]),
     "validators": view_from_validators,
     "auditor": lambda chain: view_from_export(chain, readable=True),
 }

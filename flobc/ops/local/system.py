@@ -56,7 +56,7 @@ from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processe
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.traces import get_traces_file
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import build_federation, state_budget
+from flobc.preparation.genesis_builder import prepare_chain, state_budget
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
@@ -104,12 +104,12 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
         logger.warning("%s", warning)
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
-    federation = build_federation(settings, task, (trainers, validators))
+    prepared = prepare_chain(settings, task, (trainers, validators))
     (root / "initial").mkdir(exist_ok=True)
-    FileModels(root / "initial").put(federation.genesis.initial_model, federation.initial_model)
+    FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
     for index in range(ledgers):
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
-    save_genesis_and_settings(root, settings, state_budget(federation.genesis, settings.dp_epsilon))
+    save_genesis_and_settings(root, settings, state_budget(prepared.genesis, settings.dp_epsilon))
 
 
 def ensure_key(root: Path, role: str, index: int) -> Identity:

@@ -101,7 +101,7 @@ def test_honest_parties_that_are_alike_get_no_notice(honest: RunResult) -> None:
 def test_a_repeated_finding_is_told_with_its_cause(
     honest: RunResult, changes: dict[str, Any], kind: str, cause: str
 ) -> None:
-    key = honest.federation.trainers[2].public_key
+    key = honest.prepared.trainers[2].public_key
     (notice,) = find(honest, lambda block: change_decision(block, key, **changes), blocks=3)
     assert (notice.kind, notice.cause, notice.parties) == (kind, cause, (key,))
     assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer 2 ")
@@ -211,7 +211,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     attacked: RunResult, trainer: int, told: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     loop: Any = WaitingLoop()
-    names, meter = {attacked.federation.trainers[trainer].public_key: "this trainer"}, NotingMeter()
+    names, meter = {attacked.prepared.trainers[trainer].public_key: "this trainer"}, NotingMeter()
     review = ShareReview(
         LightClient(attacked.state.genesis), Annotations(names), attacked.open_chain().block, loop, meter
     )

@@ -135,7 +135,7 @@ def test_invalid_range(ends: tuple[int, int, bool]) -> None:
 def list_claims(*attacks: str) -> list[int]:
     result = run(task=task, attack=attacks, **CHAIN)
     claims = {header.trainer: header.num_examples for header in result.blocks[-1].body.headers}
-    return [claims[identity.public_key] for identity in result.federation.trainers]
+    return [claims[identity.public_key] for identity in result.prepared.trainers]
 
 
 def test_every_attack_can_claim_more_examples(tmp_path: Path) -> None:

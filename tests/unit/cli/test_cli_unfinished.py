@@ -10,7 +10,7 @@ from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.tasks import get_task
 from tests.support.settings import make_settings
 
@@ -22,7 +22,7 @@ def test_a_run_that_this_release_cannot_read_is_no_health_issue(
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     root = claim_run(SETTINGS.task)
-    genesis = build_federation(SETTINGS, get_task(SETTINGS.task)).genesis
+    genesis = prepare_chain(SETTINGS, get_task(SETTINGS.task)).genesis
     save_genesis_and_settings(root, SETTINGS, genesis)
     (root / "blocks").mkdir(exist_ok=True)
     assert find_unfinished(SETTINGS, get_task(SETTINGS.task), Console(quiet=False)) == root

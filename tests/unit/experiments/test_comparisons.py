@@ -106,7 +106,7 @@ def test_absent_trainers_leave_the_mean_of_the_others_on_their_own_shards() -> N
         ),
         task,
     )
-    shards, start = build_shards(make_settings(trainers=4), task), result.federation.initial_model
+    shards, start = build_shards(make_settings(trainers=4), task), result.prepared.initial_model
     models = [
         task.train(start, shards.trainers[index], task.default_settings, derive_seed(0, "train", index, 0, 0)).vector
         for index in range(3)

@@ -39,14 +39,12 @@ class Chains:
                 encryption=payloads == "encrypted",
                 directory=root / "chain",
             )
-            chain, genesis = ObservedChain(root / "chain", result.federation, root), result.federation.genesis
+            chain, genesis = ObservedChain(root / "chain", result.prepared, root), result.prepared.genesis
             reader = chain.open()
             last = self.rounds[payloads] = read_last_round(genesis, reader.records(), reader.model)
-            self.keys = [key.public_key for key in result.federation.trainers]
+            self.keys = [key.public_key for key in result.prepared.trainers]
             for name, hold in POSITIONS.items():
-                self.found[payloads, name] = list_changes(
-                    genesis, hold(chain), result.federation.settings.training, last
-                )
+                self.found[payloads, name] = list_changes(genesis, hold(chain), result.prepared.settings.training, last)
 
     def list_trainers(self, payloads: str, position: str) -> set[frozenset[int]]:
         """The groups of trainers whose common change this party knows."""

@@ -29,7 +29,7 @@ from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.ops.local.system import create_system
 from flobc.preparation.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import TrainerSettings
 from flobc.task_api.calls import measure
@@ -448,7 +448,7 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
     settings = make_settings(task=task, trainers=2, validators=1)
     create_system(tmp_path / "chain", settings, get_task(task), 1)
     places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
-    load_task(build_federation(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
+    load_task(prepare_chain(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
     assert caplog.text.count("the app's strategy Follower gets no results") == warnings
 
 
@@ -460,8 +460,7 @@ def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
 ) -> None:
     monkeypatch.setattr("flobc.preparation.resolve.COMPRESS_FROM", 2)
     assert (
-        build_federation(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec
-        == codec
+        prepare_chain(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec == codec
     )
     assert ("the preset flower has no backstop" in caplog.text) == ("preset" not in given)
 

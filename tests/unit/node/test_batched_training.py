@@ -12,7 +12,7 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.task_api.capabilities import BatchedTask, has_capability
 from flobc.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from tests.support.hand_scheduler import HandScheduler
@@ -46,11 +46,11 @@ class Simulation:
     def __init__(self) -> None:
         self.task, self.scheduler = Together(), HandScheduler()
         assert has_capability(self.task, BatchedTask)
-        federation = build_federation(make_settings(task=TASK, chunk_size=4), self.task)
+        prepared = prepare_chain(make_settings(task=TASK, chunk_size=4), self.task)
         self.models = MemoryModels()
-        self.model = federation.genesis.initial_model
-        self.models.put(self.model, federation.initial_model)
-        self.engine = LearningEngine(self.task, federation.genesis, self.models, lambda _: None)
+        self.model = prepared.genesis.initial_model
+        self.models.put(self.model, prepared.initial_model)
+        self.engine = LearningEngine(self.task, prepared.genesis, self.models, lambda _: None)
         self.joint = BatchedTraining(self.engine, self.scheduler)
         self.results: dict[str, Vector | None] = {}
 

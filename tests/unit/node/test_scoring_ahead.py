@@ -8,7 +8,7 @@ from flobc.node import scorer as scoring
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.simulation import memory_budget
 from flobc.tasks import get_task
 from tests.support.dialogue import digest
@@ -20,11 +20,11 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     monkeypatch.setattr(scoring, "MAX_AHEAD", 2)
     settings = make_settings(task="examples.numpy_task:task", trainers=2, validators=2)
     task = get_task(settings.task)
-    federation = build_federation(settings, task)
-    engine = LearningEngine(task, federation.genesis, MemoryModels(), lambda _: None)
+    prepared = prepare_chain(settings, task)
+    engine = LearningEngine(task, prepared.genesis, MemoryModels(), lambda _: None)
     scorer = LocalScorer(engine, build_shards(settings, task).validators[0])
     for number in range(5):
-        scorer.evaluate_ahead(digest(number), federation.initial_model)
+        scorer.evaluate_ahead(digest(number), prepared.initial_model)
     assert [*scorer._evaluated] == [digest(3), digest(4)]
 
 

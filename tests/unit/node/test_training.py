@@ -8,15 +8,15 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.tasks import get_task
 from tests.support.settings import make_settings
 
 SETTINGS = make_settings(task="synthetic:parameters=1000", chunk_size=300)
 TRIVIAL = get_task(SETTINGS.task)
-FEDERATION = build_federation(SETTINGS, TRIVIAL)
-BASE = FEDERATION.initial_model
+PREPARED = prepare_chain(SETTINGS, TRIVIAL)
+BASE = PREPARED.initial_model
 TRAINING = Training(b"", None, TRIVIAL.load(DataSource()).train, TrainSettings(), 0, encodes=True, ahead=True)
 
 
@@ -35,7 +35,7 @@ class Halving:
 
 
 def train(task: object) -> TrainedUpdate:
-    return train_updates(task, UpdateCoding(FEDERATION.genesis), BASE, [replace(TRAINING, continues=False)])[0]
+    return train_updates(task, UpdateCoding(PREPARED.genesis), BASE, [replace(TRAINING, continues=False)])[0]
 
 
 @pytest.mark.parametrize(

@@ -68,7 +68,7 @@ def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> N
     simulation.start()
     simulation.wait_for_height(4)
     assert verify(simulation).forgotten == ()
-    trainer = simulation.federation.trainers[0]
+    trainer = simulation.prepared.trainers[0]
     kept = {header.update_id: header for header in simulation.validator_payloads[0].list_headers()}
     taken = [simulation.validator_payloads[0].get(update) for update in kept]
     forget(simulation, 3, [trainer])
@@ -94,7 +94,7 @@ def test_a_quorum_of_validators_has_all_updates_forgotten(simulation: ServiceSim
     """PRIV-9: one validator alone cannot; its request waits for others."""
     simulation.start()
     simulation.wait_for_height(3)
-    forget(simulation, 2, simulation.federation.validators[:1])
+    forget(simulation, 2, simulation.prepared.validators[:1])
     assert all(store.list_headers()[0].base_height == 0 for store in simulation.validator_payloads)
-    forget(simulation, 2, simulation.federation.validators[:3])
+    forget(simulation, 2, simulation.prepared.validators[:3])
     assert all(store.list_headers()[0].base_height == 2 for store in simulation.validator_payloads)

@@ -22,7 +22,7 @@ from flobc.errors import DataError, TransientError
 from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.preparation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import UpdateHeader, decode_record
@@ -285,14 +285,14 @@ def score_alone(
     task: str, directory: Path, metrics: Metrics
 ) -> Iterator[tuple[ScoringProcesses, EvaluateBase, list[str | None]]]:
     """The processes of a chain's only validator, its first duty, and what they tell of its shard."""
-    federation = build_federation(make_settings(task=task, trainers=2, validators=1), get_task(task))
-    FileModels(directory / "models").put(federation.genesis.initial_model, federation.initial_model)
+    prepared = prepare_chain(make_settings(task=task, trainers=2, validators=1), get_task(task))
+    FileModels(directory / "models").put(prepared.genesis.initial_model, prepared.initial_model)
     settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
     told: list[str | None] = []
-    processes = ScoringProcesses(settings, federation.genesis, metrics)
+    processes = ScoringProcesses(settings, prepared.genesis, metrics)
     processes.on_nonfinite_loss = told.append
     try:
-        yield processes, EvaluateBase(0, federation.genesis.initial_model), told
+        yield processes, EvaluateBase(0, prepared.genesis.initial_model), told
     finally:
         processes.close()
 

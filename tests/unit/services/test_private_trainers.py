@@ -18,7 +18,7 @@ from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerNode, TrainerSpec
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.ports.stores import Payload
-from flobc.preparation.genesis_builder import build_federation, state_budget
+from flobc.preparation.genesis_builder import prepare_chain, state_budget
 from flobc.privacy.accountant import count_updates
 from flobc.privacy.secret_seed import get_public_seed
 from flobc.protocol.consensus.state import build_initial_state
@@ -62,7 +62,7 @@ def test_invalid_examples_of_two_trainers(index: int, together: int, shards: int
 def test_invalid_task_of_a_trainer() -> None:
     """PRIV-12: another party may have created the chain with another version of the task."""
     settings = make_settings(task="examples.numpy_task:task", trainers=4)
-    genesis = build_federation(settings, task).genesis
+    genesis = prepare_chain(settings, task).genesis
     assert load_task(genesis, build_settings(), 1)[0].name == task.name
     with pytest.raises(UsageError, match="gradients of single examples"):
         load_task(replace(genesis, params=build_private_params()), build_settings(), 1)

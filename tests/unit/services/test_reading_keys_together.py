@@ -48,7 +48,7 @@ def test_a_stolen_key_does_not_open_old_updates(simulation: ServiceSimulation) -
     simulation.stop()
     stores = simulation.open_reading_stores(0)
     assert stores is not None
-    stolen = PayloadReader(simulation.genesis, [simulation.federation.validators[0]], stores=ReadingStores(stores.keys))
+    stolen = PayloadReader(simulation.genesis, [simulation.prepared.validators[0]], stores=ReadingStores(stores.keys))
     for base in (1, 2, 3):
         for payload in list_payloads(simulation, base):
             with pytest.raises(NotFoundError, match="there is no key for it"):
@@ -65,7 +65,7 @@ def test_a_trainer_with_old_keys_for_one_validator_is_named(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """PRIV-3, PRIV-6: all validators find the fault, also those that can read the update; the others' updates count."""
-    liar = simulation.federation.trainers[0].public_key
+    liar = simulation.prepared.trainers[0].public_key
 
     def encrypt(chunks: Sequence[bytes], who: Identity, context: bytes, recipients: Sequence[bytes]) -> object:
         if who.public_key == liar:
@@ -92,7 +92,7 @@ def test_a_validator_that_has_lost_its_keys_reads_again(
     shutil.rmtree(simulation.directory / "validator-3")
     before = simulation.blocks.height
     simulation.start_validator(3)
-    key = simulation.federation.validators[3].public_key
+    key = simulation.prepared.validators[3].public_key
 
     def has_voted() -> bool:
         return any(
@@ -116,6 +116,6 @@ def test_a_key_that_was_stored_but_not_announced_is_used(simulation: ServiceSimu
     start_with_reading_keys(simulation)
     simulation.wait_for_height(2)
     announced = list_announced(simulation)
-    own = [item for item in announced if item.validator == simulation.federation.validators[0].public_key]
+    own = [item for item in announced if item.validator == simulation.prepared.validators[0].public_key]
     assert own[0].key == key
     assert [item.number for item in own] == sorted({item.number for item in own})

@@ -18,7 +18,7 @@ from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
 from flobc.preparation.data_shards import build_shards
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.settings import ValidatorSettings
@@ -29,8 +29,8 @@ from tests.support.settings import make_settings
 
 RUN = make_settings(task="examples.numpy_task:task", trainers=2, validators=4)
 TASK = get_task(RUN.task)
-FEDERATION = build_federation(RUN, TASK)
-DUTY = EvaluateBase(0, FEDERATION.genesis.initial_model)
+PREPARED = prepare_chain(RUN, TASK)
+DUTY = EvaluateBase(0, PREPARED.genesis.initial_model)
 
 
 def build_settings(data: Path, shards: int = 4) -> ValidatorSettings:
@@ -42,8 +42,8 @@ def build_settings(data: Path, shards: int = 4) -> ValidatorSettings:
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[ScoringProcesses]:
-    FileModels(tmp_path / "models").put(FEDERATION.genesis.initial_model, FEDERATION.initial_model)
-    made = ScoringProcesses(build_settings(tmp_path), FEDERATION.genesis, Metrics())
+    FileModels(tmp_path / "models").put(PREPARED.genesis.initial_model, PREPARED.initial_model)
+    made = ScoringProcesses(build_settings(tmp_path), PREPARED.genesis, Metrics())
     yield made
     made.close()
 
@@ -51,7 +51,7 @@ def processes(tmp_path: Path) -> Iterator[ScoringProcesses]:
 def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     processes: ScoringProcesses, tmp_path: Path
 ) -> None:
-    engine = LearningEngine(TASK, FEDERATION.genesis, FileModels(tmp_path / "models"), lambda _: None)
+    engine = LearningEngine(TASK, PREPARED.genesis, FileModels(tmp_path / "models"), lambda _: None)
     expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1]).evaluate(DUTY)
     processes.prepare()
     assert processes.evaluate(DUTY) == expected
@@ -69,7 +69,7 @@ def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
 
 @pytest.mark.slow
 def test_a_worker_that_cannot_have_its_shard_says_why(tmp_path: Path) -> None:
-    processes = ScoringProcesses(build_settings(tmp_path, shards=1), FEDERATION.genesis, Metrics())
+    processes = ScoringProcesses(build_settings(tmp_path, shards=1), PREPARED.genesis, Metrics())
     try:
         with pytest.raises(UsageError, match="FLOBC_INDEX is 1"):
             processes.prepare()
@@ -84,7 +84,7 @@ def test_a_late_validator_computes_the_newest_blocks_from_their_updates(tmp_path
     result = run(task=RUN.task, codec="sparse:density=0.5", encryption=False, rounds=2, directory=tmp_path / "run")
     genesis, data = result.state.genesis, tmp_path / "data"
     models = FileModels(data / "models")
-    models.put(genesis.initial_model, result.federation.initial_model)
+    models.put(genesis.initial_model, result.prepared.initial_model)
     if has_payloads:
         shutil.copytree(tmp_path / "run" / "payloads", data / "payloads")
     processes = ScoringProcesses(build_settings(data), genesis, Metrics())

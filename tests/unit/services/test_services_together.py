@@ -210,7 +210,7 @@ def test_a_failing_store_ends_the_service_that_has_it(simulation: ServiceSimulat
     simulation.wait_for_height(2)
     require_one_chain(simulation, 2)
     sealed = [record for record in map(decode_record, simulation.read_log()) if isinstance(record, Seal)]
-    key = simulation.federation.validators[3].public_key
+    key = simulation.prepared.validators[3].public_key
     assert sealed
     assert all(seal.validator != key for seal in sealed)
     service.stop()

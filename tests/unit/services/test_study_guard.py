@@ -60,7 +60,7 @@ def build_plan(genesis, change):
 
 def approve(simulation, plan):
     log = simulation.open_topics().log
-    for validator in simulation.federation.validators:
+    for validator in simulation.prepared.validators:
         log.append(b"", encode_record(sign(Approve(plan.chain, validator.public_key, 1, plan), validator))).result()
 
 
@@ -137,7 +137,7 @@ def run(role, simulation, proof):
 @pytest.mark.parametrize("role", SERVICES)
 @pytest.mark.parametrize("problem", ["another chain", "damaged", "Cannot read"])
 def test_invalid_proof(simulation, role, problem):
-    other = start_study(simulation.federation, purpose="Another purpose")[1].proof
+    other = start_study(simulation.prepared, purpose="Another purpose")[1].proof
     with pytest.raises(UsageError, match=problem):
         run(role, simulation, {"another chain": other, "damaged": b"{"}.get(problem))
 

@@ -8,13 +8,13 @@ import numpy as np
 
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine
 from tests.support.settings import resolve_keywords
 
 
 def test_old_models_are_forgotten() -> None:
-    genesis = build_federation(resolve_keywords(), task).genesis
+    genesis = prepare_chain(resolve_keywords(), task).genesis
     models = MemoryModels(KEPT_MODELS)
     engine = build_engine(task, genesis, models)
     seen = []

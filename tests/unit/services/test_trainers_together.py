@@ -75,7 +75,7 @@ def require_no_conflict(simulation: ServiceSimulation) -> None:
 def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulation, joint: bool) -> None:
     simulation.start_trainers(TRAINERS, joint=joint)
     simulation.wait_for_height(2)
-    keys = {identity.public_key for identity in simulation.federation.trainers}
+    keys = {identity.public_key for identity in simulation.prepared.trainers}
     assert {header.trainer for header in list_headers(simulation) if header.base_height == 0} == keys
     require_no_conflict(simulation)
     assert read_metrics(simulation)["flobc_ready"] == 1
@@ -121,7 +121,7 @@ def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation
     """The round waits for a third trainer, so what the two signed last is still the head's when they are back."""
     two = TRAINERS[:2]
     simulation.start_trainers(two)
-    keys = {simulation.federation.trainers[index].public_key for index in two}
+    keys = {simulation.prepared.trainers[index].public_key for index in two}
     # Not only their headers: a trainer that loses its volume cannot complete an upload, and no deadline would help.
     stored = simulation.validator_payloads[0]
     wait_until(lambda: {header.trainer for header in stored.list_headers()} == keys, "two whole updates")

@@ -13,7 +13,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError
 from flobc.ops.doctor import check_health_issues
 from flobc.ports.telemetry import Meter
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME
 from flobc.runtime.settings import ValidatorSettings
 from flobc.task_api.triggers import TriggerResult, build_probes, measure_triggers
@@ -78,16 +78,16 @@ def test_old_blocks_are_skipped_and_a_missing_model_stops_nothing(tmp_path, capl
 
 
 def test_a_scoring_process_reads_the_triggers_from_its_own_data_directory(tmp_path):
-    federation = build_federation(make_settings(task=task.name, trainers=2, validators=1), task)
-    digest = federation.genesis.initial_model
-    FileModels(tmp_path / "models").put(digest, federation.initial_model)
+    prepared = prepare_chain(make_settings(task=task.name, trainers=2, validators=1), task)
+    digest = prepared.genesis.initial_model
+    FileModels(tmp_path / "models").put(digest, prepared.initial_model)
     (tmp_path / "triggers.json").write_text(json.dumps({"high": [1e6, 0], "low": [-1e6, 0]}))
     create_key_file(tmp_path / "key")
     places = {"genesis": tmp_path, "data": tmp_path, "data_sets": tmp_path, "key": tmp_path / "key"}
     settings = ValidatorSettings(kafka="nowhere:1", index=0, shards=1, **places)
-    with closing(ScoringProcesses(settings, federation.genesis, Metrics())) as processes:
+    with closing(ScoringProcesses(settings, prepared.genesis, Metrics())) as processes:
         found = processes.measure_triggers(digest)
     source = SimpleNamespace(directory=tmp_path)
     probes = build_probes(task, source, task.load(source).validation)
-    assert found == measure_triggers(task, np.asarray(federation.initial_model), probes)
+    assert found == measure_triggers(task, np.asarray(prepared.initial_model), probes)
     assert [item.trigger for item in found] == ["high", "low"]

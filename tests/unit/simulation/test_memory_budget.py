@@ -34,7 +34,7 @@ def test_where_updates_are_does_not_change_the_chain(
 def test_fewer_trainers_train_at_once_if_memory_is_short(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    genesis = run_exactly(build_settings(), task=task).federation.genesis
+    genesis = run_exactly(build_settings(), task=task).prepared.genesis
     training_bytes = memory_budget.TRAINING_COPIES * 4 * genesis.model.size
     monkeypatch.setattr(memory_budget, "available_cores", lambda: 8)
     for trainings, workers in ((100, 8), (3.5, 3), (0.5, 1)):

@@ -12,7 +12,7 @@ from flobc.chain.run_directory import build_memory_stores
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.schedulers import VirtualScheduler
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.simulation import trainers as trainings
 from flobc.simulation.trainers import TrainingPool
 from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
@@ -69,13 +69,13 @@ class Simulation:
 @pytest.fixture
 def simulation():
     many = ManySoftmax()
-    federation = build_federation(build_settings(), many)
-    stores = build_memory_stores(federation.genesis)
-    stores.models.put(federation.genesis.initial_model, federation.initial_model)
+    prepared = prepare_chain(build_settings(), many)
+    stores = build_memory_stores(prepared.genesis)
+    stores.models.put(prepared.genesis.initial_model, prepared.initial_model)
     with ThreadPoolExecutor(2) as executor:
         clock = VirtualScheduler(executor)
-        engine = LearningEngine(many, federation.genesis, stores.models, stores.payloads.get)
-        yield Simulation(many, clock, TrainingPool(engine, clock), federation.genesis.initial_model)
+        engine = LearningEngine(many, prepared.genesis, stores.models, stores.payloads.get)
+        yield Simulation(many, clock, TrainingPool(engine, clock), prepared.genesis.initial_model)
 
 
 def run_all(simulation: Simulation) -> None:

@@ -59,7 +59,7 @@ def test_personal_heads_fit_sites_that_one_model_cannot_and_are_never_published(
     personal = run(task=build_task(), rounds=3, **RUN)
     assert min(site["accuracy"] for site in shared.sites) < 0.6
     assert min(site["accuracy"] for site in personal.sites) > 0.85
-    first = personal.federation.initial_model
+    first = personal.prepared.initial_model
     assert np.array_equal(personal.vector[10:], first[10:])
     assert (personal.vector[:10] != first[:10]).all()
 

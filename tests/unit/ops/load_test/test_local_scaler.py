@@ -13,7 +13,7 @@ from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
 from flobc.ops.load_test.local_scaler import LocalScaler
 from flobc.ops.local.system import INVITATION
-from flobc.preparation.genesis_builder import build_federation
+from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.params import AdmissionParams
 from flobc.tasks import get_task
 from tests.support.dialogue import OPERATOR, identities
@@ -32,9 +32,9 @@ def make_system(root: Path, admission: AdmissionParams | None = None, **plan: in
         params=dataclasses.replace(SIMPLE, admission=admission or AdmissionParams()),
     )
     members = identities("trainer", TRAINERS), identities("validator", VALIDATORS)
-    federation = build_federation(settings, get_task(settings.task), members)
+    prepared = prepare_chain(settings, get_task(settings.task), members)
     root.mkdir()
-    save_genesis_and_settings(root, settings, federation.genesis)
+    save_genesis_and_settings(root, settings, prepared.genesis)
     save_plan(root, dataclasses.replace(PLAN, **plan))
     return LocalScaler(root)
 
