@@ -1,5 +1,5 @@
 # A whole chain in containers: docker compose up --build --scale trainer=6
-# docs/images.md tells what comes up, what may be chosen and how to look at it.
+# docs/operate/containers.md tells what comes up, what may be chosen and how to look at it.
 
 x-own: &own
   restart: unless-stopped

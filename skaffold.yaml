@@ -67,7 +67,7 @@ profiles:
       - {op: add, path: /build/artifacts/1/sync, value: *sync}
       - {op: add, path: /build/artifacts/2/sync, value: *sync}
       - {op: add, path: /build/artifacts/3/sync, value: *sync}
-  # One image with a task, for trainers and validators (docs/own-task.md). For your own task, change the folder.
+  # One image with a task, for trainers and validators (docs/operate/task-image.md). For your own task, change the folder.
   - name: task
     patches:
       - op: add

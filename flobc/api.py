@@ -58,8 +58,8 @@ def run(
             ends.
         observer: An object that is also told what happens within a round.
         **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
-            ``partition="dirichlet:0.5"`` (docs/parameters.md). A share is ``0.6`` or ``"60%"``, and a time is ``20``
-            (seconds) or ``"20s"``.
+            ``partition="dirichlet:0.5"`` (docs/reference/parameters.md). A share is ``0.6`` or ``"60%"``, and
+            a time is ``20`` (seconds) or ``"20s"``.
 
     Returns:
         The history, the decision on each update, and the trained model.
@@ -106,8 +106,8 @@ def simulate(
     """Simulate a federation with a network, faults and attackers on a virtual clock, and verify its chain.
 
     Args:
-        scenario: The path of a scenario file, or a dictionary with the same keys (docs/simulation.md). Times and shares
-            have their unit, as in ``"200ms"`` and ``"30%"``.
+        scenario: The path of a scenario file, or a dictionary with the same keys
+            (docs/research/simulation.md). Times and shares have their unit, as in ``"200ms"`` and ``"30%"``.
         task: A name or an object, as for ``run``. It replaces the task that the scenario names.
         seed: Replaces the scenario's seed. The same scenario and seed give the same chain.
         rounds: Replaces the scenario's number of rounds.

@@ -1,6 +1,6 @@
 # The images of all services. Build one from the repository's root:
 #   docker build -f services/Dockerfile --target trainer -t flobc-trainer .
-# docs/images.md explains the build arguments and the design.
+# docs/operate/containers.md explains the build arguments and the design.
 # The targets without torch come first, because a builder without BuildKit builds every stage before its target.
 ARG BASE=python:3.11-slim
 # The processor for which kernels are compiled, as LLVM names it.

@@ -1,7 +1,8 @@
 """Generate the parts of docs/ that derive from the code, or check that they are up to date.
 
-docs/parameters.md lists the declared parameters. The diagram in docs/how-it-works.md shows the phases of a round, from
-the protocol's table of transitions. docs/sizing.md shows what ``tools/sizing.py`` computes.
+docs/reference/parameters.md lists the declared parameters. The diagram in docs/concepts/how-it-works.md shows the
+phases of a round, from the protocol's table of transitions. docs/operate/sizing.md shows what ``tools/sizing.py``
+computes.
 
 Usage: python -m tools.docs [--check]
 """
@@ -18,7 +19,7 @@ from flobc.protocol.parameter_fields import Condition
 from tools import sizing
 from tools.generated import ROOT, write_or_check
 
-PAGE = ROOT / "docs" / "parameters.md"
+PAGE = ROOT / "docs" / "reference" / "parameters.md"
 HEAD = """# Parameters
 
 `make docs` generates this page from the declarations in the code; do not edit it.
@@ -35,7 +36,7 @@ The same values give the same settings in all these ways. Each step of this list
 
 1. the defaults, and the task's own training settings;
 2. the preset;
-3. the [task's suggestions](tasks.md#what-else-a-task-can-do);
+3. the [task's suggestions](../train/own-model.md#what-else-a-task-can-do);
 4. your values.
 
 Last come the values that follow from these, such as the noise for `--dp-epsilon`; they never replace one of yours.
@@ -43,9 +44,9 @@ Last come the values that follow from these, such as the noise for `--dp-epsilon
 
 A value that nothing would read is refused by name, such as `--majority-ratio` with `--sync bsp`. A run that is resumed
 keeps its settings: only `--rounds`, `--patience`, `--monitor`, `--data-dir`, `--device`, `--track`, `--workers` and the
-budget of a private chain can change, and by a plan [how trainers train](reconfiguration.md#steer-the-training).
+budget of a private chain can change, and by a plan [how trainers train](../operate/reconfiguration.md#steer-the-training).
 
-Validators can [change most parameters](reconfiguration.md) while the chain runs.
+Validators can [change most parameters](../operate/reconfiguration.md) while the chain runs.
 """
 
 
@@ -68,7 +69,7 @@ def describe_condition(condition: Condition) -> str:
 
 
 def build_page(parameters: Iterable[Parameter], presets: Mapping[str, Given]) -> str:
-    """Return docs/parameters.md: a table for each group of parameters, with a column for each preset."""
+    """Return docs/reference/parameters.md: a table for each group of parameters, with a column for each preset."""
     lines = [HEAD]
     groups: dict[str, list[Parameter]] = {}
     for item in parameters:
@@ -89,8 +90,8 @@ def build_page(parameters: Iterable[Parameter], presets: Mapping[str, Given]) ->
     return "\n".join(lines)
 
 
-SIZES = ROOT / "docs" / "sizing.md"
-ROUNDS = ROOT / "docs" / "how-it-works.md"
+SIZES = ROOT / "docs" / "operate" / "sizing.md"
+ROUNDS = ROOT / "docs" / "concepts" / "how-it-works.md"
 _DIAGRAM = re.compile(r"```mermaid\n.*?```", re.DOTALL)
 _CERTIFIES = "Seal"
 

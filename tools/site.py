@@ -38,7 +38,7 @@ REFERENCE = {
         "show_source": False,
     },
 }
-"""How mkdocstrings turns the lines ``::: NAME`` of docs/api.md into the docstrings of these names."""
+"""How mkdocstrings turns the lines ``::: NAME`` of docs/reference/api.md into the docstrings of these names."""
 LINK = re.compile(r"(\]\()([^)\s#]+)")
 _LISTED = re.compile(r"^(?:## (?P<part>.+)|- \[(?P<title>[^]]+)\]\((?P<target>[^)]+\.md)\))", re.MULTILINE)
 _FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Formulas for the disk, memory and network that each role needs. ``tools.docs`` writes docs/sizing.md with them.
+"""Formulas for the disk, memory and network that each role needs. They are shown in docs/operate/sizing.md.
 
 Tests compare the formulas with the bytes of real chains and servers. All formulas assume rounds that last one round
 timeout, in which every trainer publishes one update.
@@ -252,7 +252,7 @@ The table assumes:
 
 - the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sparse` from
   {sparse_from:,} parameters on, `int16` below. With another optimiser than SGD, `sign` replaces `sparse`
-  ([compression](compression.md)). Updates and steps of `sign` take 2.1
+  ([compression](../train/compression.md)). Updates and steps of `sign` take 2.1
   times the bytes of `sparse`, and those of `int16` 32 times;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
   log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;
@@ -301,12 +301,12 @@ PROOF = """
 about 3,000 blocks, nothing grew any more except the memory of Kafka, which Java fills up to its limit. At the end, the
 archive and the remaining blocks were verified as one chain.
 
-![Disks and memory during 10,000 blocks](pictures/growth.png)
+![Disks and memory during 10,000 blocks](../pictures/growth.png)
 """
 
 
 def build_page() -> str:
-    """Return docs/sizing.md."""
+    """Return docs/operate/sizing.md."""
     ten = Deployment(1, 7, 3, 1)
     redis_bytes = compute_block_bytes(ten) + compute_state_bytes(ten) + ENTRY_BYTES
     text = ASSUMPTIONS.format(

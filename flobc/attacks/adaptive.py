@@ -1,4 +1,4 @@
-"""Attacks by trainers that know the chain's rules. A search chooses their options (docs/adversary.md)."""
+"""Attacks by trainers that know the chain's rules. A search chooses their options (docs/research/attack-search.md)."""
 
 from __future__ import annotations
 

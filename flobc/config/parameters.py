@@ -1,7 +1,7 @@
 """List all parameters that users can set, and read the values that users give.
 
 Each parameter is declared in a dataclass field, and ``PARAMETERS`` collects these fields. Command-line options, the
-keys of scenarios and load plans, and docs/parameters.md are all generated from ``PARAMETERS``.
+keys of scenarios and load plans, and docs/reference/parameters.md are all generated from ``PARAMETERS``.
 :mod:`flobc.preparation.resolve` turns given values into settings.
 """
 
@@ -264,7 +264,7 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
     for name in values:
         if name not in OPTIONS:
             near = suggest(name, [*OPTIONS, *others])
-            raise UsageError(f"There is no parameter {name!r}{near} docs/parameters.md lists all parameters.")
+            raise UsageError(f"There is no parameter {name!r}{near} docs/reference/parameters.md lists all parameters.")
     return {name: OPTIONS[name].read(value) for name, value in values.items() if value is not None}
 
 

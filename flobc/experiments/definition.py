@@ -191,7 +191,7 @@ def build_point(path: str, node: Node) -> Point:
     return Point.model_construct(name=name, at=float(match[1]) if match else None, simulation=nest(path, node))
 
 
-PAGE = "docs/experiments.md"
+PAGE = "docs/research/experiments.md"
 _SUFFIX = ".yaml"
 _TARGETED = ("target_round", "target_s")
 _NEEDED = {

@@ -1,4 +1,4 @@
-"""The only module that starts worker processes (``docs/adr/0032-one-process-pool.md``).
+"""The only module that starts worker processes (ADR 32).
 
 A worker is never a fork of its parent, because it would inherit locks that other threads hold. It ignores Ctrl-C, so
 that the parent decides when to stop. It does not run the parent's script, so scripts need no

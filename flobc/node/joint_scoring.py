@@ -138,7 +138,7 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
     """Return how training on a sample of ``shard``, for at most one epoch, changes ``model``. **Shapes**: (D,).
 
     A gradient would serve worse. If trainers differ, it is dominated by the few directions in which the loss is steep,
-    and which the next round corrects anyway. Several steps settle these, and leave what lasts (docs/adr/0044).
+    and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44).
 
     **Source**: FLTrust, Cao, Fang, Liu and Gong, NDSS 2021 (arXiv 2012.13995), trains only the parent.
     """

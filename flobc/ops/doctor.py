@@ -273,7 +273,8 @@ def check_progress(
     return CheckResult(
         "problem",
         "progress",
-        f"{age}, so the chain stands still; see docs/runbooks/ChainStalled.md. If training is finished, name its last "
+        f"{age}, so the chain stands still; "
+        "see docs/operate/runbooks/ChainStalled.md. If training is finished, name its last "
         "height with --rounds. If its validators have changed, give --ledger too.",
     )
 

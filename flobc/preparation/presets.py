@@ -32,10 +32,10 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
     "default": {},
     "fedavg": _FEDAVG,
     # FedAvg, except that harmful updates lose weight. While all trainers have their initial trust or more, the chain
-    # computes Flower's model. The backstop would change it even then (docs/adr/0036).
+    # computes Flower's model. The backstop would change it even then (ADR 36).
     "flower": {**_FEDAVG, "scoring": "joint", "max_regression": "0%", "norm_factor": "0%"},
     # The paper's best configuration. Every trainer holds all examples, and takes 250 batches of 32 in each round; the
-    # paper drew 18,000 of 60,000 digits. If all shards are alike, whole updates show noise best (docs/adr/0003).
+    # paper drew 18,000 of 60,000 digits. If all shards are alike, whole updates show noise best (ADR 3).
     "paper": {
         **_PUBLISHED,
         "rounds": 30,
@@ -79,7 +79,7 @@ IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
     ("scoring", "alone"): {"accept_tolerance": "2%", "norm_factor": "1600%", "trust": "flobc_plus"},
     ("scoring", "none"): {"accept_tolerance": "0%", "norm_factor": "0%", "trust": "none"},
     # The rate of adam and yogi is about the largest change of one parameter in a round. That of the others multiplies
-    # the aggregate, so no single default fits both (docs/adr/0031).
+    # the aggregate, so no single default fits both (ADR 31).
     ("server_optimizer", "none"): {"server_learning_rate": 1, "server_momentum": 0.9},
     ("server_optimizer", "momentum"): {"server_learning_rate": 1, "server_momentum": 0.7},
     ("server_optimizer", "adam"): {"server_learning_rate": 0.01, "server_momentum": 0.9},
@@ -93,4 +93,4 @@ WITH_LOCAL_ADAM: Mapping[tuple[str, str], Mapping[str, Any]] = {
     # The first rounds of a fine-tuning can lead over a loss that is 7 % higher. Short steps do not get past it.
     ("scoring", "joint"): {"max_regression": "10%"},
 }
-"""The defaults of these rules if trainers use Adam or AdamW (docs/adr/0044)."""
+"""The defaults of these rules if trainers use Adam or AdamW (ADR 44)."""

@@ -484,7 +484,7 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainPar
     """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
 
     Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
-    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (docs/adr/0028).
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (ADR 28).
 
     >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
     ['int16', 'sparse']

@@ -30,7 +30,7 @@ from flobc.task_api.task import Examples, Task, Vector
 STEPS = 1 << 20
 """The largest norm of an example's gradient, in whole numbers. With more steps, rounding changes the gradient less."""
 _EXAMPLES_PER_NOISE = 17
-"""Fitted to the best learning rates of simulated trainings (docs/adr/0025-differential-privacy.md)."""
+"""Fitted to the best learning rates of simulated trainings (ADR 25)."""
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ _SCORED_SQUARE = 1 << 30
 _MIN_TOLERANCE = 500
 _NOISY_TOLERANCE = 1_350
 _TOLERANCE_PER_EXAMPLE = 65
-"""Fitted to the scores of honest updates (docs/adr/0025-differential-privacy.md)."""
+"""Fitted to the scores of honest updates (ADR 25)."""
 
 
 def find_probe_shift(genesis: Genesis, norm: int) -> int:

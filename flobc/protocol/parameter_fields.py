@@ -112,7 +112,7 @@ def declare(default: Any, description: str, *, notes: Mapping[str, Any] | None =
     """Return a dataclass field that declares a parameter.
 
     Everything else is derived from this declaration: command-line options, keys of scenarios, range checks and
-    docs/parameters.md (see flobc/config/parameters.py). ``notes`` is added to the field's metadata.
+    docs/reference/parameters.md (see flobc/config/parameters.py). ``notes`` is added to the field's metadata.
     """
     return field(default=default, metadata={"declared": Declaration(description, **declared), **(notes or {})})
 

@@ -65,7 +65,7 @@ class ScoringParams:
         name="scoring",
         choices=("joint", "alone", "none"),
     )
-    # Three sites with rotated images, which one validator of four knows, need all of it (docs/adr/0044).
+    # Three sites with rotated images, which one validator of four knows, need all of it (ADR 44).
     lone_validator_ppm: U32 = declare(
         PPM,
         "how much of the other updates' progress may be undone by updates which only one validator finds useful; it is "
@@ -158,7 +158,7 @@ class AggregationParams:
         name="aggregator.m",
         read_if=(when("aggregator", "multi_krum"),),
     )
-    # With it, a third of the trainers of equal size cannot pull further than all others together (docs/adr/0043).
+    # With it, a third of the trainers of equal size cannot pull further than all others together (ADR 43).
     norm_factor_ppm: U32 = declare(
         2 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
     )

@@ -17,7 +17,7 @@ trainer then contributes an update in each round. A slower one needs r rounds, a
 The worth of a round is what all trainers contribute to it on average. The best k has the greatest worth per unit of
 time.
 
-**Source**: spec/SYNC.md; docs/adr/0014 for adaptive rounds; the other schemes are the FLoBC paper's (arXiv
+**Source**: spec/SYNC.md; ADR 14 for adaptive rounds; the other schemes are the FLoBC paper's (arXiv
 2112.11873).
 """
 

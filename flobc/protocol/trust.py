@@ -353,7 +353,7 @@ def compute_length_factors(params: WeightParams) -> dict[bytes, int]:
     """Return by how much each agreed size raises the bound on its trainer's updates, in 1e-6 (AGG-W10).
 
     A large site takes more steps in an epoch. Its steps point in different directions, so the length of their sum grows
-    with about the square root of their number, or less (docs/adr/0043).
+    with about the square root of their number, or less (ADR 43).
     """
     sizes = get_agreed_sizes(params)
     median = compute_lower_median(list(sizes.values()) or [1])

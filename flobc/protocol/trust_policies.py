@@ -2,7 +2,7 @@
 
 Under ``penalty``, every trainer starts with full weight, and can only lose it. Trust falls with evidence of harm or
 of unearned leverage, and returns with evidence of use. How much a trainer brings is a separate question
-(docs/contribution.md).
+(docs/audit/contribution.md).
 
 ``flobc_plus`` compares each score with those of other updates from the same base. The score alone says little about the
 trainer, because scores shrink as the model converges and differ from base to base. ``flobc`` adds up the scores as the

@@ -145,7 +145,9 @@ def load_simulation(
 
     **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
     """
-    return read_simulation(path.name, load_text(path, "scenario", "docs/simulation.md"), changes, data_directory, task)
+    return read_simulation(
+        path.name, load_text(path, "scenario", "docs/research/simulation.md"), changes, data_directory, task
+    )
 
 
 def read_simulation(

@@ -5,7 +5,7 @@
 #   helm install flobc charts/flobc -n flobc -f k8s/examples/strimzi-values.yaml
 #
 # The services create their topics themselves. Like the bundled Kafka, this one has no authentication and admits only
-# the release's pods. Nodes of other organisations need a listener with TLS and users (docs/security.md).
+# the release's pods. Nodes of other organisations need a listener with TLS and users (docs/operate/security.md).
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaNodePool
 metadata:

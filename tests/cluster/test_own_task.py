@@ -1,6 +1,6 @@
 """A pretrained model with LoRA and three parties with a volume each: from its folder to an exported model.
 
-The fixture runs the three commands of docs/own-task.md, and prints how long each takes.
+The fixture runs the three commands of docs/operate/task-image.md, and prints how long each takes.
 """
 
 from __future__ import annotations

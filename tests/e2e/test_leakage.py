@@ -58,7 +58,7 @@ def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: An
 
 
 def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
-    """Without encryption, everybody reads it. The public models give some digits away too (docs/leakage.md)."""
+    """Without encryption, everybody reads it. The public models reveal some digits too (docs/concepts/leakage.md)."""
     (is_open,), (encrypted,) = (
         measure(tmp_path, payloads, ("linear_layer",), **ONE_STEP).values() for payloads in ("open", "encrypted")
     )

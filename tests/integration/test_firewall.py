@@ -1,6 +1,6 @@
-"""A trainer that may use only a web proxy, which may reach only one port: the recipe of docs/production.md.
+"""A trainer that may use only a web proxy, which may reach only one port: the recipe of docs/operate/production.md.
 
-The proxy is Tinyproxy. Behind the port, HAProxy runs with docs/security/haproxy.cfg.
+The proxy is Tinyproxy. Behind the port, HAProxy runs with docs/operate/security/haproxy.cfg.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.support.slow_link import kafka_behind
 from tests.support.system import TASK
 
 pytestmark = pytest.mark.slow
-RECIPE = Path(__file__).resolve().parents[2] / "docs" / "security" / "haproxy.cfg"
+RECIPE = Path(__file__).resolve().parents[2] / "docs" / "operate" / "security" / "haproxy.cfg"
 PROXY_SOURCE = "127.0.0.77"
 """The address from which the proxy connects. HAProxy rejects all others, as a firewall would."""
 LOGIN = "hospital:pass-word"

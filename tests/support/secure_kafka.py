@@ -1,4 +1,4 @@
-"""A real Kafka that asks everybody who he is, with the very rights and byte rates of docs/security/kafka-acls.sh."""
+"""A real Kafka that authenticates every client, with the rights and byte rates of docs/operate/security/kafka-acls.sh."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from tests.support.certificates import build_tls
 
-SCRIPT = Path(__file__).resolve().parents[2] / "docs" / "security" / "kafka-acls.sh"
+SCRIPT = Path(__file__).resolve().parents[2] / "docs" / "operate" / "security" / "kafka-acls.sh"
 SITE_SCRIPT = SCRIPT.with_name("kafka-site-acls.sh")
 ADMIN = "admin"
 _RECORDER = '#!/bin/sh\nprintf "%s\\0" "$(basename "$0")" "$@" >> "$RECORD"\nprintf "\\n" >> "$RECORD"\n'

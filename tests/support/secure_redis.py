@@ -1,4 +1,4 @@
-"""A real Redis with TLS and the very users of docs/security/redis.acl."""
+"""A real Redis with TLS and the very users of docs/operate/security/redis.acl."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from flobc.errors import FlobcError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from tests.support.certificates import build_tls
 
-RULES = Path(__file__).resolve().parents[2] / "docs" / "security" / "redis.acl"
+RULES = Path(__file__).resolve().parents[2] / "docs" / "operate" / "security" / "redis.acl"
 _START_S = 30.0
 
 

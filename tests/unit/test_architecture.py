@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = ["ARCHITECTURE.md", "CONTRIBUTING.md", "services/README.md", "docs/how-it-works.md", "spec/JOINT.md"]
+PAGES = ["ARCHITECTURE.md", "CONTRIBUTING.md", "services/README.md", "docs/concepts/how-it-works.md", "spec/JOINT.md"]
 
 
 @pytest.mark.parametrize("page", PAGES)

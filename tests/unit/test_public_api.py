@@ -26,7 +26,7 @@ WITHOUT_ARGUMENTS = (
     "DataError",
     "VerificationError",
 )
-"""Base classes, a type, an interface, errors, and the settings whose fields docs/parameters.md lists."""
+"""Base classes, a type, an interface, errors, and the settings whose fields docs/reference/parameters.md lists."""
 INTERFACES = [kind.__name__ for kind in CAPABILITIES]
 
 
@@ -50,7 +50,7 @@ def test_every_argument_is_described(name: str) -> None:
 
 
 def test_the_reference_has_every_name() -> None:
-    listed = re.findall(r"(?m)^::: [\w.]+\.(\w+)$", (ROOT / "docs" / "api.md").read_text())
+    listed = re.findall(r"(?m)^::: [\w.]+\.(\w+)$", (ROOT / "docs" / "reference" / "api.md").read_text())
     assert sorted(listed) == sorted(NAMES)
 
 

@@ -11,17 +11,21 @@ from tools.site import CONTENTS, BrokenLinkError, find_links, read_navigation, r
 
 
 def test_a_link_to_a_folder_means_its_readme() -> None:
-    assert resolve_link("docs/cli.md", "../spec") == "spec/README.md"
-    assert resolve_link("README.md", "docs/cli.md") == "docs/cli.md"
+    assert resolve_link("docs/reference/cli.md", "../../spec") == "spec/README.md"
+    assert resolve_link("README.md", "docs/reference/cli.md") == "docs/reference/cli.md"
 
 
 @pytest.mark.parametrize(
     ("target", "reason"),
-    [("gone.md", "there is no docs/gone.md"), ("../../x", "outside"), ("adr/../runbooks/gone", "docs/runbooks/gone")],
+    [
+        ("gone.md", "there is no docs/reference/gone.md"),
+        ("../../../x", "outside"),
+        ("../operate/runbooks/gone", "docs/operate/runbooks/gone"),
+    ],
 )
 def test_invalid_links(target: str, reason: str) -> None:
     with pytest.raises(BrokenLinkError, match=reason):
-        resolve_link("docs/cli.md", target)
+        resolve_link("docs/reference/cli.md", target)
 
 
 def test_links_in_code_and_web_addresses_are_no_files() -> None:
@@ -32,7 +36,7 @@ def test_links_in_code_and_web_addresses_are_no_files() -> None:
 def test_every_manual_is_in_the_contents() -> None:
     listed = {path for part in read_navigation() for pages in part.values() for page in pages for path in _paths(page)}
     tracked = subprocess.run(["git", "ls-files", "docs/*.md"], cwd=ROOT, check=True, capture_output=True, text=True)
-    manuals = {path for path in tracked.stdout.split() if path.count("/") == 1}
+    manuals = {path for path in tracked.stdout.split() if path.count("/") <= 2}
     assert manuals - {CONTENTS} <= listed
 
 

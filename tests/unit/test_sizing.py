@@ -1,4 +1,4 @@
-"""The formulas of docs/sizing.md give what a chain really needs."""
+"""The formulas of docs/operate/sizing.md give what a chain really needs."""
 
 from __future__ import annotations
 

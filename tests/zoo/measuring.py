@@ -1,6 +1,6 @@
 """What is asked of every model of the zoo, and the page that holds the answers.
 
-Usage: python -m tests.zoo.measuring [--seeds 5] [--out docs/models.md] [NAME ...]
+Usage: python -m tests.zoo.measuring [--seeds 5] [--out docs/reference/tested-models.md] [NAME ...]
 
 The packages that models are from are those of tests/zoo/requirements.txt. Results are kept in .bench/zoo as they
 come, so an interrupted call goes on.
@@ -177,7 +177,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("names", nargs="*", help="models to measure again; default: those not measured yet")
     parser.add_argument("--seeds", type=int, default=5)
-    parser.add_argument("--out", type=Path, default=Path("docs/models.md"))
+    parser.add_argument("--out", type=Path, default=Path("docs/reference/tested-models.md"))
     options = parser.parse_args()
     warnings.filterwarnings("ignore")
     torch.set_num_threads(1)

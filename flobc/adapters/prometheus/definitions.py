@@ -226,4 +226,4 @@ SITE = (
     ),
 )
 CATALOGUE = SERVICE + CHAIN + LEARNING + GRPC + KAFKA + REDIS + STORES + EXPLORER + SITE
-"""All metrics. ``docs/metrics.md`` lists them; dashboards and alerts can use no others."""
+"""All metrics. ``docs/operate/monitoring.md`` lists them; dashboards and alerts can use no others."""

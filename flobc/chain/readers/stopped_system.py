@@ -2,7 +2,7 @@
 
 **Theory of operation.** The log determines the whole chain, and Kafka's files contain the log. So the blocks are
 computed from the log again, as ledgers do; the files of Redis are not needed. Payloads and models come from the
-validators' folders, and older payloads from Kafka's files. No server is started and no file changed (docs/adr/0023).
+validators' folders, and older payloads from Kafka's files. No server is started and no file changed (ADR 23).
 """
 
 from __future__ import annotations

@@ -218,7 +218,9 @@ def contribution(
         console.warn(describe_range(statement))
     rows = [list_cells(item, annotations.get_name(item.trainer)) for item in statement.contributions]
     shown = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
-    hint = "Contributions are parts of the fall of the validators' loss; docs/contribution.md explains their limits."
+    hint = (
+        "Contributions are parts of the fall of the validators' loss; docs/audit/contribution.md explains their limits."
+    )
     names = {key.hex(): name for key, name in annotations.names.items()}
     data = describe_statement(statement) | ({} if annotations.study is None else {"names": names})
     console.answer(data, shown, (TITLES, rows), hint)

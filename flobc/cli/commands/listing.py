@@ -77,5 +77,5 @@ def _list_plugins(console: Console, shipped: Mapping[str, Collection[str]], grou
     rows = [(name, kind, "shipped") for kind, names in shipped.items() for name in names]
     rows += [(name, "-", source) for name, source in sorted(installed.items())]
     data = {**{kind: list(names) for kind, names in shipped.items()}, "installed": installed}
-    hint = "Name your own as module:object or file.py:object (docs/plugins.md)."
+    hint = "Name your own as module:object or file.py:object (docs/research/plugins.md)."
     console.answer(data, table=(("name", "for", "from"), rows), hint=hint)

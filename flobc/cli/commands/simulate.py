@@ -47,7 +47,7 @@ def simulate(
 ) -> None:
     """Simulate a scenario on a virtual clock: a network, faults and attackers.
 
-    docs/simulation.md lists every key of SCENARIO.yaml.
+    docs/research/simulation.md lists every key of SCENARIO.yaml.
     """
     started_s = time.monotonic()
     given = {name: value for name, value in (("seed", seed), ("rounds", rounds)) if value is not None}

@@ -60,7 +60,7 @@ LIES = ("collusion", "inflation", "deflation")
 
 @dataclass(frozen=True)
 class AttackSearchResult:
-    """What ``search_attacks`` returns. docs/adversary.md describes the columns of its tables.
+    """What ``search_attacks`` returns. docs/research/attack-search.md describes the columns of its tables.
 
     Attributes:
         unit: What the damage is measured in: points of accuracy, or the task's first metric.
@@ -112,7 +112,7 @@ def search_attacks(
     workers: int = 1,
     **parameters: Any,
 ) -> AttackSearchResult:
-    """Search the options of attacks for the one that harms a chain most, and write a report (docs/adversary.md).
+    """Search the options of attacks for the one that harms a chain most, and write a report.
 
     Args:
         scenario: The chain, as for ``simulate``, but without attacks. Default: an empty scenario.
@@ -165,7 +165,7 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
     else:
         path = expand_path(str(scenario))
         name = path.name
-        text = load_text(path, "scenario", "docs/simulation.md")
+        text = load_text(path, "scenario", "docs/research/simulation.md")
     source, root = parse_document(name, text)
     sections: dict[str, dict[str, str]] = {}
     for parameter, value in given.items():

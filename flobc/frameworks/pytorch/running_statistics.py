@@ -15,7 +15,7 @@ def freeze_statistics(module: Module) -> Module:
     """Let all BatchNorm layers keep their running statistics, and use them in training too. Return ``module``.
 
     Use this for a pretrained model. Otherwise each trainer normalises by its own batches, and the mean of the trainers'
-    statistics does not fit the mean of their weights (docs/adr/0037-frozen-statistics.md). Frozen statistics are not
+    statistics does not fit the mean of their weights (ADR 37). Frozen statistics are not
     sent, and they allow differential privacy. The layers' weights and biases are still trained.
 
     **Source**: Zhong et al. 2023, arXiv 2303.06530, freeze them after a first phase; here, that is the pretraining.

@@ -1,4 +1,4 @@
-"""Starts many services on one machine, which share their libraries (``docs/adr/0052-light-nodes.md``).
+"""Starts many services on one machine, which share their libraries (ADR 52).
 
 **Theory of operation.** Most of a small node's time and memory goes into imports and kernels that all nodes have in
 common. A short-lived process loads them once, and forks each service. It runs no task code, reads no key, opens no

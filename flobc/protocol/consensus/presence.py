@@ -8,7 +8,7 @@ answers, and rounds still wait for it. If it has not answered after a short grac
 The status never enters trust, probation or weights. Absent trainers stay active for as long as silent ones do, so the
 limits on the other trainers' weights and norms still count them.
 
-**Source**: docs/adr/0046. Suspicion that a member can refute is from SWIM; Das, Gupta and Motivala, DSN 2002.
+**Source**: ADR 46. Suspicion that a member can refute is from SWIM; Das, Gupta and Motivala, DSN 2002.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@
 
 *Why it is safe.* Only one header per height is ever certified, and an honest validator seals a block only after its
 parent is certified. So all honest validators agree on who certifies each height, and the quorums of two configurations
-never decide the same height. docs/adr/0009 has the full argument.
+never decide the same height. ADR 9 has the full argument.
 
 **Source**: the change of validators in CometBFT, and etcd's members that catch up before they vote.
 """

@@ -20,7 +20,7 @@ Votes for the next round count as soon as the current round closes. The seal tha
 the next round at once. The exception is a round that changes the configuration: until its block is certified, only
 readys and seals count, because the old validators certify it while the next round belongs to the new ones.
 
-:data:`TRANSITIONS` lists what each kind of record does. The diagram in ``docs/how-it-works.md`` is drawn from it.
+:data:`TRANSITIONS` lists what each kind of record does. docs/concepts/how-it-works.md draws it.
 """
 
 from __future__ import annotations

@@ -262,7 +262,10 @@ def main(arguments: list[str]) -> int:
     if arguments == ["up"]:
         missing = node.find_missing()
         if missing:
-            print(f"A node cannot be started here: {', '.join(missing)} missing; see docs/images.md.", file=sys.stderr)
+            print(
+                f"A node cannot be started here: {', '.join(missing)} missing; see docs/operate/containers.md.",
+                file=sys.stderr,
+            )
             return 2
         node.start()
         print(node.kubeconfig)

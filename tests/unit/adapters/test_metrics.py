@@ -15,7 +15,7 @@ from flobc.errors import UsageError
 from tests.support.scraping import scrape
 
 ROOT = Path(__file__).resolve().parents[3]
-DOCS = ROOT / "docs" / "metrics.md"
+DOCS = ROOT / "docs" / "operate" / "monitoring.md"
 
 
 def test_jobs_are_timed_and_their_failures_counted() -> None:

@@ -1,4 +1,4 @@
-"""Each option of the attacks that a search tunes does what docs/adversary.md says."""
+"""Each option of the attacks that a search tunes does what docs/research/attack-search.md says."""
 
 from collections import Counter
 from pathlib import Path

@@ -17,7 +17,7 @@ from tests.support.prometheus import run_promtool
 
 RULES = sorted((CHART / "files" / "rules").glob("*.yaml"))
 CASES = sorted((Path(__file__).parent / "rules").glob("*.yaml"))
-RUNBOOKS = ROOT / "docs" / "runbooks"
+RUNBOOKS = ROOT / "docs" / "operate" / "runbooks"
 PLACEHOLDERS = {"H": "1", "ADDRESS": "127.0.0.1:1", "ADDRESSES": "127.0.0.1:1"}
 
 
@@ -60,7 +60,7 @@ def test_each_alert_has_its_runbook_and_says_so() -> None:
     for name, rule in alerts.items():
         assert rule["labels"]["severity"] in ("warning", "critical")
         assert {"summary", "description", "runbook"} == rule["annotations"].keys()
-        assert rule["annotations"]["runbook"] == f"docs/runbooks/{name}.md"
+        assert rule["annotations"]["runbook"] == f"docs/operate/runbooks/{name}.md"
         assert f"| [{name}]({name}.md) | {rule['labels']['severity']} |" in table
         text = (RUNBOOKS / f"{name}.md").read_text()
         assert text.startswith(f"# {name}\n")

@@ -105,7 +105,7 @@ def test_runs_are_ordered_by_number_and_told_apart_by_task(tmp_path: Path, monke
 
 
 def test_the_manual_names_every_command() -> None:
-    manual = (Path(__file__).parents[3] / "docs" / "cli.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "reference" / "cli.md").read_text()
     table = manual[manual.index("## Commands") : manual.index("## Output")]
     rows = [row for row in table.splitlines() if row.startswith("| `flobc ")]
     for command in dict(list_commands()):

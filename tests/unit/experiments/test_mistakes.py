@@ -89,5 +89,7 @@ def test_invalid_name() -> None:
 
 
 def test_missing_file() -> None:
-    with pytest.raises(DataError, match=r"There is no experiment nowhere\.yaml; docs/experiments\.md shows one"):
+    with pytest.raises(
+        DataError, match=r"There is no experiment nowhere\.yaml; docs/research/experiments\.md shows one"
+    ):
         load_experiment("nowhere.yaml")

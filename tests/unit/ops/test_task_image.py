@@ -44,7 +44,7 @@ WITH_TORCH = Measurement(
     tmp_bytes=0,
     training_s=1.0,
 )
-"""What docs/sizing.md assumes of a task."""
+"""What docs/operate/sizing.md assumes of a task."""
 
 
 @pytest.fixture

@@ -148,8 +148,8 @@ def test_a_file_beside_a_task_takes_no_librarys_place(tmp_path, monkeypatch):
 
 
 def run_guide(text):
-    """Run the first block in docs/tasks.md that contains ``text``, after the page's first block. Return its names."""
-    guide = (Path(__file__).parents[3] / "docs" / "tasks.md").read_text()
+    """Run the first block of the guide that contains ``text``, after the page's first block. Return its names."""
+    guide = (Path(__file__).parents[3] / "docs" / "train" / "own-model.md").read_text()
     blocks = [part.split("```")[0] for part in guide.split("```python\n")[1:]]
     names: dict[str, Any] = {}
     exec(blocks[0], names)
@@ -167,7 +167,7 @@ def test_the_guides_loss_for_transcripts_ignores_the_padding():
 
 @pytest.mark.parametrize("text", ["def build_model", "def train_model"])
 def test_the_guides_example_runs(tmp_path, text):
-    """The block in docs/tasks.md, on a table of its kind, also with the training loop from the same page."""
+    """The block in docs/train/own-model.md, on a table of its kind, also with the training loop from the same page."""
     names = run_guide(text)
     rng = np.random.default_rng(0)
     labels = np.arange(120) % 3
