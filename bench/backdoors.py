@@ -16,7 +16,7 @@ import numpy as np
 from flobc import RunResult, Vector, run
 from flobc.attacks.poisoning import Backdoor
 from flobc.preparation.data_shards import build_shards
-from flobc_benchmarks import rotated, small
+from flobc.tasks.fashion_variants import rotated, small
 
 WHITE = 2.23
 SEEDS = (31, 32, 33)

@@ -41,7 +41,7 @@ def build_settings(options: argparse.Namespace, **parameters: object) -> RunSett
     common = {"validators": 4, "rounds": options.rounds, "workers": 1}
     if options.data_dir is not None:
         common["data_dir"] = str(options.data_dir)
-    return RunSettings(task="flobc_benchmarks:small", **common | parameters)
+    return RunSettings(task="fashion-mnist:small", **common | parameters)
 
 
 def compute_shapley(values: list[float], players: int) -> list[float]:

@@ -44,7 +44,8 @@ Last come the values that follow from these, such as the noise for `--dp-epsilon
 
 A value that nothing would read is refused by name, such as `--majority-ratio` with `--sync bsp`. A run that is resumed
 keeps its settings: only `--rounds`, `--patience`, `--monitor`, `--data-dir`, `--device`, `--track`, `--workers` and the
-budget of a private chain can change, and by a plan [how trainers train](../operate/reconfiguration.md#steer-the-training).
+budget of a private chain can change, and by a plan
+[how trainers train](../operate/reconfiguration.md#steer-the-training).
 
 Validators can [change most parameters](../operate/reconfiguration.md) while the chain runs.
 """

@@ -12,7 +12,7 @@ notes:
   - >
     "honest-alone" is dense federated averaging without the three attackers. The attacks are those of the experiment robustness.
 simulation:
-  run: {task: "flobc_benchmarks:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
   - name: codecs
     title: Accuracy against bytes
@@ -49,8 +49,8 @@ parts:
     axes:
       - name: data
         points:
-          - {name: rotated, simulation: {run: {task: "flobc_benchmarks:rotated"}}}
-          - {name: low-contrast, simulation: {run: {task: "flobc_benchmarks:low_contrast"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}}}
       - {name: codec, points: [*fedavg, *sign, *sparse]}
     measures: [worst_site_accuracy, final_accuracy, rejected_share]
     charts:

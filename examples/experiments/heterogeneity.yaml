@@ -19,7 +19,7 @@ notes:
     images, or all test images weighted by the site's class frequencies.
   - FedAvg does not use the validators' scores, so both parts share its trials.
 simulation:
-  run: {task: "flobc_benchmarks:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
   - name: alike
     title: Validators are alike
@@ -33,8 +33,8 @@ parts:
           - {name: label-2, simulation: {data: {partition: "label:2"}}}
           - {name: label-1, simulation: {data: {partition: "label:1"}}}
           - {name: quantity-0.3, simulation: {data: {partition: "quantity:0.3"}}}
-          - {name: rotated, simulation: {run: {task: "flobc_benchmarks:rotated"}, data: {partition: "groups"}}}
-          - {name: low-contrast, simulation: {run: {task: "flobc_benchmarks:low_contrast"}, data: {partition: "groups"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {partition: "groups"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {partition: "groups"}}}
       - &rules
         name: rules
         points:
@@ -58,8 +58,8 @@ parts:
           - {name: label-2, simulation: {data: {partition: "label:2", validator_partition: "label:3"}}}
           - {name: label-1, simulation: {data: {partition: "label:1", validator_partition: "label:3"}}}
           - {name: quantity-0.3, simulation: {data: {partition: "quantity:0.3", validator_partition: "quantity:0.3"}}}
-          - {name: rotated, simulation: {run: {task: "flobc_benchmarks:rotated"}, data: {partition: "groups", validator_partition: "groups"}}}
-          - {name: low-contrast, simulation: {run: {task: "flobc_benchmarks:low_contrast"}, data: {partition: "groups", validator_partition: "groups"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {partition: "groups", validator_partition: "groups"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {partition: "groups", validator_partition: "groups"}}}
       - *rules
     measures: *measures
     charts: *charts

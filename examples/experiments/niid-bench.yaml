@@ -19,7 +19,7 @@ notes:
   - >
     A trial takes more than an hour of one core. With --rounds, the best accuracy of fewer rounds is a lower bound for that of 50.
 simulation:
-  run: {task: "flobc_benchmarks:niid_bench", trainers: 10, validators: 4, rounds: 50, encryption: false}
+  run: {task: "fashion-mnist:niid-bench", trainers: 10, validators: 4, rounds: 50, encryption: false}
 quick:
   run: {rounds: 1}
   training: {steps: 20}

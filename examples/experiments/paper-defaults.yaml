@@ -12,7 +12,7 @@ notes:
   - In the part "reward-penalty", trainer i adds normal noise of deviation 0.0545 * i to every parameter of its update.
   - In the part "sync", times are virtual. Training takes 10 s on average, and a third of the trainers are four times slower.
 simulation:
-  run: {task: "flobc_benchmarks:small", trainers: 7, validators: 3, rounds: 20, encryption: false}
+  run: {task: "fashion-mnist:small", trainers: 7, validators: 3, rounds: 20, encryption: false}
   data: {partition: "dirichlet:0.5"}
 parts:
   - name: centralised

@@ -21,7 +21,7 @@ notes:
     the last model assigns to the target class. A backdoor hardly lowers the accuracy, so the accuracy says nothing about it.
     In the row "unused", the attacker marks no training image. This shows how often the mark succeeds by chance.
 simulation:
-  run: {task: "flobc_benchmarks:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
   - name: trainers
     title: Three attackers, honest validators
@@ -87,7 +87,7 @@ parts:
       - {kind: heat_map, title: Backdoor, measure: backdoor_success, x: rules, y: attack}
   - name: minority
     title: What the median costs three honest sites with rotated images
-    simulation: {run: {task: "flobc_benchmarks:rotated"}, data: {partition: groups}}
+    simulation: {run: {task: "fashion-mnist:rotated"}, data: {partition: groups}}
     axes:
       - *aggregators
     measures: [worst_site_accuracy, settled_accuracy]

@@ -160,8 +160,7 @@ def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Ov
 
 def find_data_set(simulation: SimulationSpec) -> Path | None:
     """Return the directory of the task's public data set, which may not exist yet; None if the task needs no files."""
-    module = simulation.settings.task.partition(":")[0]
-    name = "fashion-mnist" if module == "flobc_benchmarks" else module
+    name = simulation.settings.task.partition(":")[0]
     directory = simulation.settings.data_directory
     if name not in SOURCES or directory is None:
         return None

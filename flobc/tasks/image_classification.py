@@ -22,6 +22,7 @@ from flobc.errors import DataError, UsageError
 from flobc.frameworks.pytorch.model_factory import ModelBuilder
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.tasks.fashion_variants import VARIANTS
 from flobc.tasks.models import (
     build_centred_softmax,
     build_mlp,
@@ -97,8 +98,9 @@ def _load_idx(directory: Path) -> Splits:
 
 
 def list_models(name: str) -> tuple[str, ...]:
-    """Return the models of the task ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
-    return tuple(_SMALL if name == "digits" else _LARGE)
+    """Return the models and variants of ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
+    variants = [variant.partition(":")[2] for variant in VARIANTS if variant.startswith(f"{name}:")]
+    return (*(_SMALL if name == "digits" else _LARGE), *variants)
 
 
 def build_image_task(name: str, model: str) -> TorchTask:
@@ -106,6 +108,8 @@ def build_image_task(name: str, model: str) -> TorchTask:
 
     If ``model`` is empty, the task uses its default model. **Raises** UsageError if the task has no such model.
     """
+    if variant := VARIANTS.get(f"{name}:{model}"):
+        return variant
     is_small = name == "digits"
     models = _SMALL if is_small else _LARGE
     first = next(iter(models))

@@ -7,7 +7,7 @@ import pytest
 from flobc import UsageError, run
 from flobc.attacks.poisoning import Backdoor
 from flobc.data.mnist_files import find_image_set
-from flobc_benchmarks import small
+from flobc.tasks.fashion_variants import small
 from tests.support.trigger_task import task
 
 WHITE = 2.23

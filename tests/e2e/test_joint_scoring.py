@@ -293,5 +293,5 @@ def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_sta
     """JOINT-3: a validator's training of the round's model alone would continue their direction."""
     attack = "adaptive:direction=reverse,harm=2,cover=0,hide=1.5,weight=0.4,claim=10@0.3"
     options = {"trainers": 10, "rounds": 3, "partition": "dirichlet:0.5", "batch_size": 100, "learning_rate": 0.1}
-    result = flobc.run(task="flobc_benchmarks:small", attack=attack, seed=10, workers=1, **options)
+    result = flobc.run(task="fashion-mnist:small", attack=attack, seed=10, workers=1, **options)
     assert result.test_accuracy > 0.6

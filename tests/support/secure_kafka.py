@@ -1,4 +1,4 @@
-"""A real Kafka that authenticates every client, with the rights and byte rates of docs/operate/security/kafka-acls.sh."""
+"""A real Kafka that authenticates clients, with the rights and byte rates of docs/operate/security/kafka-acls.sh."""
 
 from __future__ import annotations
 

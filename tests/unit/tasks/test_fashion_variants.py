@@ -13,7 +13,7 @@ from flobc.data.mnist_files import find_image_set
 from flobc.preparation.data_shards import build_shards
 from flobc.task_api.task import DataSource, Splits
 from flobc.tasks import get_task
-from flobc_benchmarks import build_lenet
+from flobc.tasks.fashion_variants import build_lenet
 from tests.support.settings import make_settings
 
 needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
@@ -21,7 +21,7 @@ needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None,
 
 @pytest.fixture(scope="module")
 def small() -> Splits:
-    return get_task("flobc_benchmarks:small").load(DataSource())
+    return get_task("fashion-mnist:small").load(DataSource())
 
 
 def test_lenet_computes_the_published_network() -> None:
@@ -32,7 +32,7 @@ def test_lenet_computes_the_published_network() -> None:
         features = nn.functional.max_pool2d(nn.functional.conv2d(features, layer.weight, layer.bias).relu(), 2)
     published = ours[list(ours).index(dense) :](features.permute(0, 2, 3, 1).flatten(1))
     assert torch.allclose(ours(images), published, atol=1e-6)
-    assert get_task("flobc_benchmarks:niid_bench").model_info().size == 44_426
+    assert get_task("fashion-mnist:niid-bench").model_info().size == 44_426
 
 
 @needs_images
@@ -46,13 +46,13 @@ def test_small_images_are_standardised(small: Splits) -> None:
 
 @needs_images
 @pytest.mark.parametrize(
-    ("variant", "change"), [("rotated", lambda x: np.rot90(x, axes=(2, 3))), ("low_contrast", lambda x: x / 2)]
+    ("variant", "change"), [("rotated", lambda x: np.rot90(x, axes=(2, 3))), ("low-contrast", lambda x: x / 2)]
 )
 def test_three_trainers_and_one_skewed_validator_have_changed_images(small: Splits, variant: str, change) -> None:
     settings = make_settings(trainers=10, validators=4, partition="groups", validator_partition="groups")
-    plain = copy.copy(get_task("flobc_benchmarks:small"))
+    plain = copy.copy(get_task("fashion-mnist:small"))
     plain.load = lambda _: small  # type: ignore[method-assign]
-    before, after = build_shards(settings, plain), build_shards(settings, get_task(f"flobc_benchmarks:{variant}"))
+    before, after = build_shards(settings, plain), build_shards(settings, get_task(f"fashion-mnist:{variant}"))
     for role, changed in (("trainers", {0, 4, 8}), ("validators", {0})):
         for index, (old, new) in enumerate(zip(getattr(before, role), getattr(after, role), strict=True)):
             assert np.array_equal(new.features, change(old.features) if index in changed else old.features)
@@ -63,7 +63,7 @@ def test_three_trainers_and_one_skewed_validator_have_changed_images(small: Spli
 @pytest.mark.slow
 @needs_images
 def test_niid_bench_trains_on_all_images_and_tests_on_none_that_validators_have() -> None:
-    splits = get_task("flobc_benchmarks:niid_bench").load(DataSource())
+    splits = get_task("fashion-mnist:niid-bench").load(DataSource())
     assert len(splits.train) == 60_000
     assert (splits.train.features.min(), splits.train.features.max()) == (0, 1)
     assert np.bincount(splits.validation.labels).tolist() == [200] * 10

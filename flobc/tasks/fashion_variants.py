@@ -1,13 +1,13 @@
 """Variants of the task ``fashion-mnist`` for studies of parties whose data differ.
 
-The experiments in this folder name them as ``flobc_benchmarks:small`` and so on. They are installed with FLoBC.
+Their names are ``fashion-mnist:small`` and so on.
 
 =================  ===========================================================================================
 ``small``          images of 14x14 pixels and a perceptron 196-64-10, so that a run takes seconds
 ``rotated``        like ``small``, but three of the ten sites store their images rotated by 90 degrees
-``low_contrast``   like ``small``, but the images of three of the ten sites have half the contrast
+``low-contrast``   like ``small``, but the images of three of the ten sites have half the contrast
 ``convolutional``  the data of ``small``, and a convolutional network with BatchNorm
-``niid_bench``     the model and the training of NIID-Bench, with all 60,000 training images
+``niid-bench``     the model and the training of NIID-Bench, with all 60,000 training images
 =================  ===========================================================================================
 
 **Source**: feature skew and NIID-Bench: Li, Diao, Chen and He 2022, arXiv 2102.02079.
@@ -149,3 +149,4 @@ niid_bench = TorchTask(
     TrainSettings(learning_rate=0.01, momentum=0.9, weight_decay=1e-5, batch_size=64, epochs=10),
     input_shape=(1, 28, 28),
 )
+VARIANTS = {task.name: task for task in (small, rotated, low_contrast, convolutional, niid_bench)}
