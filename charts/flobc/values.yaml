@@ -475,7 +475,7 @@ topologySpread:
   # ScheduleAnyway, or DoNotSchedule to leave pods pending instead.
   whenUnsatisfiable: ScheduleAnyway
 
-# Distributed tracing of updates (docs/operate/tracing.md).
+# Distributed tracing of updates (docs/operate/monitoring.md#tracing).
 tracing:
   # An OpenTelemetry collector (OTLP over gRPC), such as http://collector.monitoring:4317; "" to disable tracing.
   endpoint: ""

@@ -335,7 +335,7 @@ def _as_array(values: Any, name: str) -> Any:
             "(docs/train/own-model.md#examples-of-different-sizes)."
         )
         if isinstance(values, Mapping):
-            hint = "Put all targets into one array, or give Splits a dataset (docs/train/own-model.md#several-targets)."
+            hint = "Put all targets into one array, or give Splits a dataset (docs/train/losses-and-metrics.md#several-targets)."
         elif not isinstance(values, Sequence | np.ndarray):
             hint = "Give a dataset to Splits as it is, and read a stream with flobc.collect_examples."
         raise DataError(

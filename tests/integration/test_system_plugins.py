@@ -17,7 +17,7 @@ from tests.support.system import whole_system
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs" / "tutorials" / "plugins.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "tutorials" / "attack-and-rule.md").read_text(encoding="utf-8")
 FILES = dict(re.findall(r"(?ms)^Save this as `(.+?)`.*?^```\w+\n(.*?)^```", PAGE))
 
 
