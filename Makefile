@@ -14,7 +14,7 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer site,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-all test-base test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-all test-base test-lowest test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -35,7 +35,7 @@ run: $(READY) ## flobc run with your own options: make run ARGS="--help"
 	@$(BIN)/flobc run $(ARGS)
 
 kafka: $(READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="--port 9092"
-	@PYTHONPATH=. $(BIN)/python tools/run_kafka.py $(ARGS)
+	@$(BIN)/flobc ops kafka --dir build/kafka $(ARGS)
 
 # One thread per library call, because the tests' processes already fill the cores. Bytecode is always cached: tests
 # start hundreds of processes, and each would compile FLoBC again.
@@ -49,8 +49,14 @@ test: $(READY) ## the quick tests, about 4 minutes on 2 cores: make test ARGS="t
 test-all: $(READY) ## every test that CI runs, with four times as many random examples
 	@$(PYTEST) --dist loadfile --no-loadscope-reorder $(ARGS)
 
-test-base: $(READY) ## install FLoBC without extras, check its size, and verify the stored chains with it
-	@$(BIN)/python -m tools.check_base
+test-base: $(READY) ## build the wheel and use it in an empty folder; ARGS="--out dist" keeps it
+	@$(BIN)/python -m tools.check_base $(ARGS)
+
+.venv-lowest/.ready: $(READY) pyproject.toml
+	@$(BIN)/python -m tools.setup_lowest
+
+test-lowest: .venv-lowest/.ready ## the quick tests, with the lowest versions that pyproject.toml allows
+	@$(MAKE) --no-print-directory test VENV=.venv-lowest
 
 $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 	@$(BIN)/python -m tools.setup_flower $(FLOWER_VENV)
@@ -130,4 +136,4 @@ lock: $(READY) ## resolve the dependencies anew: make lock ARGS="--upgrade"
 	@PATH="$(BIN):$$PATH" $(BIN)/python tools/lock.py $(ARGS)
 
 clean: ## remove .venv, .bench and caches
-	rm -rf .venv .venv.old .venv-flower .bench build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf .venv .venv.old .venv-flower .venv-lowest .bench build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -1,4 +1,4 @@
-"""What the aggregation rules do against a backdoor, and what they cost honest sites (docs/concepts/threat-model.md#backdoors).
+"""What the aggregation rules do against a backdoor, and what they cost honest sites (docs/concepts/threat-model.md).
 
     python -m bench.backdoors attacked|honest [SEED ...]
 

@@ -1,6 +1,6 @@
 """Fine-tune a language model together. Trainers send only small adapters, and all use the same base model.
 
-    flobc run --task examples.language_model:task --trainers 4 --rounds 3
+    flobc run language_model.py --trainers 4 --rounds 3
 
 It needs the extra ``huggingface``, but downloads no model or data. The model has the size of GPT-2 (124
 million parameters) and random weights. Its texts are sequences of numbers.

@@ -1,4 +1,4 @@
-"""A LightningModule that Lightning's own Trainer trains. Try it with: flobc run examples/lightning_task.py."""
+"""A LightningModule that Lightning's own Trainer trains. Try it with: flobc run lightning_task.py."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Softmax regression in plain numpy. A task does not need torch. Try it with --task examples.numpy_task:task."""
+"""Softmax regression in plain numpy. A task does not need torch. Try it with: flobc run numpy_task.py."""
 
 from __future__ import annotations
 

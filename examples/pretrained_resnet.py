@@ -1,4 +1,4 @@
-"""Fine-tune all weights of a pretrained ResNet-18 with AdamW. Try it with --task examples.pretrained_resnet:task.
+"""Fine-tune all weights of a pretrained ResNet-18 with AdamW. Try it with: flobc run pretrained_resnet.py.
 
 It needs the package timm, and downloads the weights from Hugging Face. The data is a part of Fashion-MNIST, so that a
 round takes seconds on a processor.

@@ -1,4 +1,4 @@
-# Run it in the repository: flobc experiment examples/pretrained_resnet.yaml
+# Run it in this folder: flobc experiment pretrained_resnet.yaml
 title: Compressed fine-tuning of a pretrained ResNet-18
 question: >
   Updates of AdamW are flat: most coordinates have about the same size. How much accuracy does the codec sign lose, if all
@@ -6,13 +6,13 @@ question: >
 seeds: 3
 notes:
   - >
-    The task is examples/pretrained_resnet.py: the weights timm/resnet18.a1_in1k, and 8,000 images of Fashion-MNIST. Each of
+    The task is pretrained_resnet.py: the weights timm/resnet18.a1_in1k, and 8,000 images of Fashion-MNIST. Each of
     four trainers takes 4 steps of 64 images in a round. The test has 1,000 images.
   - >
     "fedavg" is plain federated averaging with float32. "sign" has the default server optimiser. Validators do not
     score updates here, which saves a quarter of the time.
 simulation:
-  run: {task: "examples.pretrained_resnet:task", trainers: 4, validators: 1, rounds: 20, encryption: false}
+  run: {task: "pretrained_resnet:task", trainers: 4, validators: 1, rounds: 20, encryption: false}
 parts:
   - name: codecs
     title: Accuracy against bytes

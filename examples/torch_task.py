@@ -1,4 +1,4 @@
-"""The smallest custom task: a module and a loader. Try it with --task examples.torch_task:task."""
+"""The smallest custom task: a module and a loader. Try it with: flobc run torch_task.py."""
 
 import numpy as np
 from torch import nn

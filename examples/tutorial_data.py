@@ -1,4 +1,4 @@
-"""Write the data of a tutorial into the working directory: ``python -m examples.tutorial_data NAME``.
+"""Write the data of a tutorial into the working directory: ``python tutorial_data.py NAME``.
 
 ``hospitals``, ``texts`` and ``segmentation`` come from Debian's archive, so they need ``apt-get`` with its lists of
 packages, but not root. ``images`` needs Fashion-MNIST, from ``flobc data fetch fashion-mnist`` or Debian's

@@ -1,6 +1,6 @@
 """FLoBC: federated learning whose every round is a block that anyone can verify.
 
-The names of this module are the public API (docs/reference/api.md). Everything else may change between versions.
+The names of this module are the public API (`flobc docs api`). Everything else may change between versions.
 """
 
 import ast

@@ -58,7 +58,7 @@ def run(
             ends.
         observer: An object that is also told what happens within a round.
         **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
-            ``partition="dirichlet:0.5"`` (docs/reference/parameters.md). A share is ``0.6`` or ``"60%"``, and
+            ``partition="dirichlet:0.5"`` (`flobc docs parameters`). A share is ``0.6`` or ``"60%"``, and
             a time is ``20`` (seconds) or ``"20s"``.
 
     Returns:
@@ -107,7 +107,7 @@ def simulate(
 
     Args:
         scenario: The path of a scenario file, or a dictionary with the same keys
-            (docs/research/simulation.md). Times and shares have their unit, as in ``"200ms"`` and ``"30%"``.
+            (`flobc docs simulation`). Times and shares have their unit, as in ``"200ms"`` and ``"30%"``.
         task: A name or an object, as for ``run``. It replaces the task that the scenario names.
         seed: Replaces the scenario's seed. The same scenario and seed give the same chain.
         rounds: Replaces the scenario's number of rounds.

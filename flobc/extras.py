@@ -8,15 +8,15 @@ files or started processes calls :func:`require_extras` first.
 from __future__ import annotations
 
 import importlib.util
-import json
 import shlex
+import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
 
 from flobc.errors import MissingExtraError
+from flobc.version import __version__
 
 EXTRAS = {
     "torch": ("torch", "sklearn"),
@@ -104,26 +104,21 @@ def _describe(extras: Sequence[str]) -> str:
 
 
 def _describe_installation(*extras: str) -> str:
-    """Return the end of a sentence with the command that adds extras to this environment.
-
-    The command names the folder or file from which FLoBC was installed, because a package index may not have FLoBC.
-    """
-    has_pip = _is_installed("pip")  # environments made by uv have none
-    install = [sys.executable, "-m", "pip", "install"] if has_pip else ["uv", "pip", "install", "-p", sys.executable]
+    """Return the end of a sentence that says how to add extras to this installation."""
     suffix = f"[{','.join(extras)}]"
-    source = Path(__file__).parent.parent
-    if (source / "pyproject.toml").is_file():
-        return f"run: {shlex.join([*install, '-e', f'{source}{suffix}'])}"
-    origin = _find_origin()
-    if origin is not None:
-        return f"run: {shlex.join([*install, f'{origin}{suffix}'])}"
-    return f"in FLoBC's source folder, run: {shlex.join([*install, f'.{suffix}'])}"
+    folder = Path(__file__).parent.parent
+    if any(folder.glob("flobc-*.dist-info")):
+        # The installed package meets this requirement, wherever it came from. So only the extras are downloaded.
+        return f"run: {_describe_command(f'flobc{suffix}=={__version__}')}"
+    if (folder / "pyproject.toml").is_file():
+        return f"run: {_describe_command('-e', f'{folder}{suffix}')}"
+    return "use a container image with these packages (`flobc docs containers add-packages`)"
 
 
-def _find_origin() -> Path | None:
-    """Return the folder or wheel from which FLoBC was installed, if it still exists. **Source**: PEP 610."""
-    for record in Path(__file__).parent.parent.glob("flobc-*.dist-info/direct_url.json"):
-        url = urlsplit(json.loads(record.read_text(encoding="utf-8"))["url"])
-        if url.scheme == "file" and Path(unquote(url.path)).exists():
-            return Path(unquote(url.path))
-    return None
+def _describe_command(*arguments: str) -> str:
+    """Return the shell command that installs packages into the environment of this process."""
+    if _is_installed("pip"):
+        return shlex.join([sys.executable, "-m", "pip", "install", *arguments])
+    if shutil.which("uv"):  # environments made by uv have no pip
+        return shlex.join(["uv", "pip", "install", "-p", sys.executable, *arguments])
+    return shlex.join(["pip", "--python", sys.executable, "install", *arguments])

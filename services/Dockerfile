@@ -15,11 +15,15 @@ COPY LICENSE /app/
 COPY flobc /app/flobc
 # Compile here, because containers write no bytecode. Hash-based files make the build reproducible.
 RUN python -m compileall -q --invalidation-mode unchecked-hash /app/flobc
+# Messages name these pages. The symbolic links in flobc/package_data lead to them.
+COPY docs /app/docs
+COPY spec /app/spec
 
 FROM ${BASE} AS runtime
 # A new volume gets the owner of the folder that it is mounted on.
 RUN groupadd --gid 10001 flobc && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /tmp flobc && \
-    install --directory --owner flobc --group flobc /data /chain
+    install --directory --owner flobc --group flobc /data /chain && \
+    printf '#!/bin/sh\nexec python -m flobc.cli.main "$@"\n' > /usr/local/bin/flobc && chmod 755 /usr/local/bin/flobc
 ARG PROCESSOR
 # numba uses compiled kernels only if it would compile for the same processor.
 ENV NUMBA_CPU_NAME=${PROCESSOR} NUMBA_CPU_FEATURES=""
@@ -42,7 +46,7 @@ RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /buil
 # Otherwise every new container would compile the same kernels.
 FROM ledger-packages AS kernels
 ARG PROCESSOR
-COPY --from=library /app /app
+COPY --from=library /app/flobc /app/flobc
 RUN NUMBA_CPU_NAME=${PROCESSOR} NUMBA_CPU_FEATURES="" PYTHONPATH=/app XDG_CACHE_HOME=/usr/local/share \
       /opt/venv/bin/python -m flobc.ops.compile_kernels && \
     chmod -R a+rX /usr/local/share/flobc

@@ -32,8 +32,7 @@ def list_commands(name: str) -> list[str]:
 
 
 def follow(commands: list[str], folder: Path) -> list[Outcome]:
-    """Execute commands in an empty folder, which stands for the checkout. **Raises** RuntimeError if one fails."""
-    (folder / "examples").symlink_to(ROOT / "examples")
+    """Execute commands in an empty folder. **Raises** RuntimeError if one fails."""
     outcomes = []
     for command in commands:
         if command.startswith("cd "):

@@ -1,6 +1,6 @@
-# A release that keeps training when one validator, one broker or one ledger fails (docs/operate/production.md):
+# A release that keeps training when one validator, one broker or one ledger fails (`flobc docs production`):
 #   helm install flobc charts/flobc -f charts/flobc/values-production.yaml
-# It is sized for up to 20 million parameters (docs/operate/sizing.md). Memory requests equal the limits, so that a full node
+# It is sized for up to 20 million parameters (`flobc docs sizing`). Memory requests equal the limits, so that a full node
 # evicts none of its pods. Choose it at the installation, because the number of brokers cannot change later.
 ratio: "6:4"
 trainers:

@@ -115,7 +115,7 @@ trainers:
   # The size of each pod's /tmp, and of its shared memory.
   tmpSize: 1Gi
   # Resource requests and limits of a pod. The request suits digits, the limit up to 30 million parameters
-  # (docs/operate/sizing.md). To train on a GPU, add a limit such as nvidia.com/gpu: 1.
+  # (`flobc docs sizing`). To train on a GPU, add a limit such as nvidia.com/gpu: 1.
   resources:
     requests: {cpu: 100m, memory: 288Mi}
     limits: {memory: 2Gi}
@@ -160,7 +160,7 @@ validators:
   # The size of each pod's /tmp, and of its shared memory.
   tmpSize: 1Gi
   # Resource requests and limits of a pod. The request suits digits, the limit up to 30 million parameters
-  # (docs/operate/sizing.md).
+  # (`flobc docs sizing`).
   resources:
     requests: {cpu: 100m, memory: 384Mi}
     limits: {memory: 2Gi}
@@ -192,7 +192,7 @@ ledgers:
   # gRPC addresses (HOST:PORT) of ledgers outside this release, which trainers and the explorer use as well.
   external: []
   # How many of the newest blocks to keep, in Redis and in Kafka's log; 0 keeps all, and both then grow without limit. If Redis
-  # is full, fewer are kept. docs/operate/sizing.md has the sizes.
+  # is full, fewer are kept. `flobc docs sizing` has the sizes.
   keepBlocks: 20000
   # Autoscaling by CPU usage; requires a metrics server.
   autoscaling:
@@ -233,7 +233,7 @@ ledgers:
   # The priority class of the pods.
   priorityClassName: ""
 
-# A CronJob that archives new blocks before ledgers delete them (docs/operate/archive.md).
+# A CronJob that archives new blocks before ledgers delete them (`flobc docs archive`).
 archive:
   # Whether to create it.
   enabled: false
@@ -320,7 +320,7 @@ kafka:
   # Brokers (KRaft), each with its own volume.
   bundled:
     # The number of brokers, 1 or 3; it cannot change after the installation. Three brokers keep three copies of each record,
-    # prefer different nodes unless `affinity` is set, and survive the loss of one (docs/operate/production.md).
+    # prefer different nodes unless `affinity` is set, and survive the loss of one (`flobc docs production`).
     replicas: 1
     # An image with Java, and with Kafka's jars in /opt/kafka/libs.
     image: apache/kafka:4.1.1
@@ -346,7 +346,7 @@ kafka:
     affinity: {}
     # The priority class of the pod.
     priorityClassName: ""
-  # An existing Kafka; docs/operate/security.md lists the rights that its users need.
+  # An existing Kafka; `flobc docs security` lists the rights that its users need.
   external:
     # The bootstrap address, HOST:PORT.
     address: ""
@@ -408,7 +408,7 @@ redis:
     affinity: {}
     # The priority class of the pod.
     priorityClassName: ""
-  # An existing Redis; docs/operate/security.md lists the rights that its user needs.
+  # An existing Redis; `flobc docs security` lists the rights that its user needs.
   external:
     # The address, HOST:PORT. With `sentinel.master`, the addresses of the Sentinels, with commas between them.
     address: ""
@@ -475,7 +475,7 @@ topologySpread:
   # ScheduleAnyway, or DoNotSchedule to leave pods pending instead.
   whenUnsatisfiable: ScheduleAnyway
 
-# Distributed tracing of updates (docs/operate/monitoring.md#tracing).
+# Distributed tracing of updates (`flobc docs monitoring tracing`).
 tracing:
   # An OpenTelemetry collector (OTLP over gRPC), such as http://collector.monitoring:4317; "" to disable tracing.
   endpoint: ""

@@ -1,4 +1,4 @@
-"""The task of the tutorial on segmentation (docs/tutorials/segmentation.md)."""
+"""The task of the tutorial on segmentation (`flobc docs segmentation`)."""
 
 from brain import INFERER, LOSS, build_model, open_scans
 from monai.data import DataLoader

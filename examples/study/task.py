@@ -1,6 +1,6 @@
-"""A study with code of its own: a logistic regression on three laboratory values (docs/tutorials/federation.md).
+"""A study with code of its own: a logistic regression on three laboratory values (`flobc docs federation`).
 
-flobc study propose laboratory examples/study/task.py --dataset patients --purpose "A score from three blood values"
+flobc study propose laboratory task.py --dataset patients --purpose "A score from three blood values"
 """
 
 import csv

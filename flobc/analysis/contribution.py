@@ -9,7 +9,7 @@ validator is either trimmed or near the honest ones. Its uncertainty is the stan
 
 The input is only certified blocks, so anyone can recompute the statement without a key. It has no effect on the chain.
 
-**Source**: docs/audit/contribution.md has the formulas, the measurements, and what can game the statement.
+**Source**: `flobc docs contribution` has the formulas, the measurements, and what can game the statement.
 """
 
 from __future__ import annotations

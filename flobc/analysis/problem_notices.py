@@ -6,7 +6,7 @@ causes no notice, and a notice ends by itself. Logs, metrics, commands, the Pyth
 module, so they say the same. Notices have no effect on the chain. Absent trainers are in no block, so ``absences.py``
 finds their notices in the state.
 
-**Source**: docs/audit/notices.md has the thresholds and the measurements behind them.
+**Source**: `flobc docs notices` has the thresholds and the measurements behind them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Attacks by trainers that know the chain's rules. A search chooses their options (docs/research/attack-search.md)."""
+"""Attacks by trainers that know the chain's rules. A search chooses their options (`flobc docs attack-search`)."""
 
 from __future__ import annotations
 

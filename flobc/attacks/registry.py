@@ -63,7 +63,7 @@ _SHIPPED: dict[str, type] = {**ATTACKS, **VALIDATOR_ATTACKS}
 _USAGES = {
     Attack: "trainers, not by validators; give it to --attack, or list it under attacks.trainers of a scenario",
     ValidatorAttack: "validators, not by trainers; list it under attacks.validators of a scenario, and run that with "
-    "flobc simulate (docs/research/simulation.md)",
+    "flobc simulate (`flobc docs simulation`)",
 }
 
 
@@ -114,7 +114,7 @@ def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: 
     for other, usage in _USAGES.items():
         if isinstance(kind, type) and issubclass(kind, other):
             raise UsageError(f"{name} is an attack by {usage}.")
-    raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see docs/research/plugins.md.")
+    raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see `flobc docs plugins`.")
 
 
 def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:

@@ -1,4 +1,4 @@
-"""How an attack declares the values that a search for the worst case tries (docs/research/attack-search.md)."""
+"""How an attack declares the values that a search for the worst case tries (`flobc docs attack-search`)."""
 
 from __future__ import annotations
 

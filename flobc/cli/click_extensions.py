@@ -174,7 +174,7 @@ class Command(click.Command):
             formatter.write_paragraph()
             formatter.write_text(
                 f"{ctx.command_path} --help-all shows {len(options) - len(self.common)} more options, such as the "
-                "chain's rules. docs/reference/parameters.md has their values in each preset."
+                "chain's rules. `flobc docs parameters` has their values in each preset."
             )
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

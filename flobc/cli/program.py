@@ -14,7 +14,7 @@ COMPLETION_VARIABLE = "_FLOBC_COMPLETE"
 
 SECTIONS = {
     "Train in one process": (
-        LazyCommand("init", "flobc.cli.commands.init:init", "Write a small project with a task to edit"),
+        LazyCommand("init", "flobc.cli.commands.init:init", "Write a small project with a task to edit, or an example"),
         LazyCommand("run", "flobc.cli.commands.run:run", "Train a model with trainers and validators"),
         LazyCommand("simulate", "flobc.cli.commands.simulate:simulate", "Simulate a network, faults and attackers"),
         LazyCommand(
@@ -27,10 +27,11 @@ SECTIONS = {
             "check-rule", "flobc.cli.commands.check_rule:check_rule", "Try whether validators would agree on a rule"
         ),
     ),
-    "Data and models": (
+    "Data, models and documentation": (
         LazyCommand("data", "flobc.cli.commands.data:data", "describe | merge | split | fetch | list"),
         LazyCommand("model", "flobc.cli.commands.model:model", "export | evaluate | predict"),
-        LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets | attacks | rules"),
+        LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets | attacks | rules | examples"),
+        LazyCommand("docs", "flobc.cli.commands.docs:docs", "Show a page of the documentation"),
     ),
     "Inspect a chain": (
         LazyCommand("status", "flobc.cli.commands.status:status", "Show a chain's members, parameters and height"),
@@ -40,7 +41,7 @@ SECTIONS = {
             "chain", "flobc.cli.commands.chain:chain", "blocks | watch | contribution | report | export | archive"
         ),
     ),
-    "Run the services": (
+    "Run the services, alone or with other organisations": (
         LazyCommand("up", "flobc.cli.commands.up_down:up", "Start Kafka, Redis and every service on this machine"),
         LazyCommand("down", "flobc.cli.commands.up_down:down", "Stop them"),
         LazyCommand(
@@ -49,11 +50,9 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "genesis | member | reconfigure | scale | build-image | load-test | trace | "
+            "genesis | member | reconfigure | scale | build-image | load-test | kafka | trace | "
             "backup | restore | rebuild-ledger",
         ),
-    ),
-    "Learn with other organisations": (
         LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account"),
         LazyCommand("federation", "flobc.cli.commands.federation:federation", "new | show | change | approve"),
         LazyCommand("study", "flobc.cli.commands.study:study", "propose | show | approve | decline | cancel | export"),

@@ -7,6 +7,9 @@ from pathlib import Path
 
 from flobc.config.value_types import expand_path
 
+PACKAGE_DATA = Path(__file__).parents[1] / "package_data"
+"""The installed documentation, specification and examples. In the repository, these are symbolic links (ADR 58)."""
+
 
 def get_data_home() -> Path:
     """Return the folder for FLoBC's data: ``$XDG_DATA_HOME/flobc``, or by default ``~/.local/share/flobc``."""

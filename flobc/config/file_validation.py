@@ -52,7 +52,7 @@ class FileModel(BaseModel):
         annotations = {str(item.validation_alias or name): item.annotation for name, item in cls.model_fields.items()}
         known = ", ".join(annotations)
         if len(annotations) > _MAX_LISTED_KEYS:
-            known = f"listed in {info.context['page']} and docs/reference/parameters.md"
+            known = f"listed in {info.context['page']} and `flobc docs parameters`"
         if not isinstance(data, dict):
             raise ValueError(f"must be a map of keys, which are {known}.")
         for key, value in data.items():

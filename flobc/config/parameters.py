@@ -264,7 +264,7 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
     for name in values:
         if name not in OPTIONS:
             near = suggest(name, [*OPTIONS, *others])
-            raise UsageError(f"There is no parameter {name!r}{near} docs/reference/parameters.md lists all parameters.")
+            raise UsageError(f"There is no parameter {name!r}{near} `flobc docs parameters` lists all parameters.")
     return {name: OPTIONS[name].read(value) for name, value in values.items() if value is not None}
 
 

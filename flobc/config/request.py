@@ -15,7 +15,7 @@ class RunSettings:
     ``run(RunSettings(**keywords))`` is the same as ``run(**keywords)``. ``RunResult.settings`` has the resolved values.
 
     Args:
-        **parameters: The parameters of docs/reference/parameters.md, written as for ``run``. ``task`` must be a name.
+        **parameters: The parameters of `flobc docs parameters`, written as for ``run``. ``task`` must be a name.
 
     **Raises** UsageError if a name or value is invalid.
 

@@ -47,7 +47,7 @@ class SourceFile:
     name: str
     lines: dict[str, int] = field(default_factory=dict)
     what: str = "scenario"
-    page: str = "docs/research/simulation.md"
+    page: str = "`flobc docs simulation`"
 
     def build_error(self, path: str, sentence: str) -> UsageError:
         """Return an error that names file, line and key.
@@ -66,7 +66,7 @@ class SourceFile:
 
 
 def parse_document(
-    name: str, text: str, what: str = "scenario", page: str = "docs/research/simulation.md"
+    name: str, text: str, what: str = "scenario", page: str = "`flobc docs simulation`"
 ) -> tuple[SourceFile, Node]:
     """Parse the YAML ``text`` of the file ``name``. Return the file, and the root node of the text.
 

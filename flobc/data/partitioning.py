@@ -167,7 +167,7 @@ def _assign_groups(groups: npt.NDArray[np.str_] | None, parties: int) -> list[In
     if groups is None:
         raise UsageError(
             "This data has no groups to divide it by. For a table, name a column with --partition-by. In a task of "
-            "your own, pass groups to Splits (docs/train/own-model.md)."
+            "your own, pass groups to Splits (`flobc docs own-model`)."
         )
     names, members = np.unique(groups, return_inverse=True)
     if len(names) < parties:

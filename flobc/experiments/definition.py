@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sysconfig
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Annotated
 from pydantic import BeforeValidator, Field, PlainValidator
 
 from flobc.adapters.filesystem.text_files import load_text
+from flobc.config.directories import PACKAGE_DATA
 from flobc.config.file_validation import FileModel, parsed, read_model, require_text
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
@@ -191,7 +191,7 @@ def build_point(path: str, node: Node) -> Point:
     return Point.model_construct(name=name, at=float(match[1]) if match else None, simulation=nest(path, node))
 
 
-PAGE = "docs/research/experiments.md"
+PAGE = "`flobc docs experiments`"
 _SUFFIX = ".yaml"
 _TARGETED = ("target_round", "target_s")
 _NEEDED = {
@@ -222,15 +222,9 @@ class ExperimentFile:
     experiment: Experiment
 
 
-def find_folders() -> list[Path]:
-    """Return the directories of the shipped experiments, in the source tree or in the installed package."""
-    roots = [Path(__file__).parents[2] / "examples", Path(sysconfig.get_path("data")) / "share" / "flobc"]
-    return [folder / "experiments" for folder in roots if (folder / "experiments").is_dir()]
-
-
 def list_experiments() -> dict[str, Path]:
     """Return the shipped experiments by name."""
-    paths = {path.stem: path for folder in reversed(find_folders()) for path in folder.glob(f"*{_SUFFIX}")}
+    paths = {path.stem: path for path in (PACKAGE_DATA / "examples" / "experiments").glob(f"*{_SUFFIX}")}
     return dict(sorted(paths.items()))
 
 

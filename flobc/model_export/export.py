@@ -63,7 +63,7 @@ HOW_TO_CHECK = (
     "'float32[3,4]' and the little-endian elements. The digest of the genesis is the chain id.",
     "6. If 'configured_at' is 0, the 'validators' are those of the genesis. Otherwise the block of that height "
     "appointed them. 'reconfigurations' has the encoded header and certificate of each such block, oldest first "
-    "(spec/CHAIN.md).",
+    "(`flobc docs CHAIN`).",
 )
 
 

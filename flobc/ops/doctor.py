@@ -274,7 +274,7 @@ def check_progress(
         "problem",
         "progress",
         f"{age}, so the chain stands still; "
-        "see docs/operate/runbooks/ChainStalled.md. If training is finished, name its last "
+        "see `flobc docs ChainStalled`. If training is finished, name its last "
         "height with --rounds. If its validators have changed, give --ledger too.",
     )
 

@@ -83,7 +83,7 @@ def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
     if training.steps == 1 and not params.privacy.noise:
         logger.warning(
             "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
-            "some of them. For private data, use more steps, or --dp-epsilon (docs/concepts/leakage.md)."
+            "some of them. For private data, use more steps, or --dp-epsilon (`flobc docs leakage`)."
         )
 
 
@@ -154,7 +154,7 @@ def _warn_of_embeddings(names: Sequence[str]) -> None:
         logger.warning(
             "The public models reveal which words or ids occur in the training data, because embeddings are trained "
             "(%s). For private data, freeze them (--tune lora, or requires_grad_(False) in a task), or use "
-            "--dp-epsilon (docs/concepts/leakage.md).",
+            "--dp-epsilon (`flobc docs leakage`).",
             ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
         )
 
@@ -198,7 +198,7 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
             raise UsageError(
                 f"The data of {task.name} is encoded differently here than on the chain: it has changed, or belongs to "
                 "another party. Use the data or schema with which the chain was created, or begin a new chain from "
-                "its exported model with --start-from (docs/train/data.md)."
+                "its exported model with --start-from (`flobc docs data`)."
             )
         if dataclasses.replace(mine, digest=other.digest) == other:
             if mine.digest == other.digest:

@@ -162,7 +162,7 @@ class RunResult:
 
     @cached_property
     def contribution(self) -> list[Row]:
-        """The contribution statement of the whole run: one row per trainer, by rank (docs/audit/contribution.md).
+        """The contribution statement of the whole run: one row per trainer, by rank (`flobc docs contribution`).
 
         **Raises** UsageError if the chain does not score updates jointly.
         """
@@ -194,7 +194,7 @@ class RunResult:
         """What kept happening in the last rounds: rows with ``kind``, ``cause``, ``keys`` and ``message``.
 
         They name trainers that are left out or absent, a backstop that acts repeatedly, and validators that differ
-        (docs/audit/notices.md).
+        (`flobc docs notices`).
         """
         return [describe_notice(notice, Annotations(self.names)) for notice in self.list_notices()]
 
@@ -251,7 +251,7 @@ class RunResult:
         """One row for each trigger of a ``TriggerTask``: ``trigger``, ``target``, ``unmarked`` and ``marked``.
 
         The last two are the shares of other classes' validation examples that the last model assigns to the target,
-        without and with the trigger (docs/concepts/threat-model.md#backdoors).
+        without and with the trigger (`flobc docs threat-model backdoors`).
         """
         return [asdict(result) for result in self._trigger_results]
 

@@ -146,7 +146,7 @@ def load_simulation(
     **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
     """
     return read_simulation(
-        path.name, load_text(path, "scenario", "docs/research/simulation.md"), changes, data_directory, task
+        path.name, load_text(path, "scenario", "`flobc docs simulation`"), changes, data_directory, task
     )
 
 

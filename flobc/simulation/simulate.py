@@ -49,7 +49,7 @@ class SimulationResult:
 
     @property
     def history(self) -> list[dict[str, Any]]:
-        """One row per round, with the columns of results.csv (docs/research/simulation.md)."""
+        """One row per round, with the columns of results.csv (`flobc docs simulation`)."""
         return [item.to_row() for item in self.results.rounds]
 
     @property

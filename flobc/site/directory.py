@@ -37,7 +37,7 @@ T = TypeVar("T")
 POLICY = "site.yaml"
 SECRETS = "secrets.json"
 _POLICY_HEAD = """\
-# The site reads this file again whenever it changes. docs/federate/sites.md describes all keys.
+# The site reads this file again whenever it changes. `flobc docs sites` describes all keys.
 slots: {slots}  # studies at once; each needs one port, counted from the card's
 """
 _DATASET = """\
@@ -86,7 +86,7 @@ class SiteDirectory:
         """Return the stored state, or that of a new site. **Raises** UsageError if it is another site's."""
         if not self._state.exists():
             return SiteState(key, federation)
-        with explaining("The site cannot start", "restore the file from a backup (docs/federate/sites.md)"):
+        with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
             state = decode_document(SiteState, self._read(self._state), str(self._state))
         if (state.key, state.federation.id) != (key, federation.id):
             raise UsageError(f"{self._state} is of another key or federation; give each site a directory of its own.")

@@ -17,7 +17,7 @@ from flobc.studies.proposals import ProposedStudy
 from flobc.task_api.train_settings import decode_train_settings
 
 FEWEST_EXAMPLES = 256
-"""An update from few examples reveals them (docs/concepts/leakage.md). By default, a table's update uses 320."""
+"""An update from few examples reveals them (`flobc docs leakage`). By default, a table's update uses 320."""
 FEWEST_VALIDATORS = 2
 """The default minimum, because a single validator decides alone."""
 
@@ -104,4 +104,4 @@ def _overlap(first: str, second: str) -> bool:
 
 def parse_policy(name: str, content: str) -> SitePolicy:
     """Return the policy in the YAML text of the file ``name``. **Raises** UsageError that names the line."""
-    return read_model(SitePolicy, *parse_document(name, content, "site's policy", "docs/federate/sites.md"))
+    return read_model(SitePolicy, *parse_document(name, content, "site's policy", "`flobc docs sites`"))

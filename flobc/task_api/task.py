@@ -80,7 +80,7 @@ class ModelInfo:
     Args:
         tensors: The tensors, in the order in which they lie in the vector.
         embeddings: The names of trained tensors with a row for each word or id. A new chain warns that its models
-            reveal which of these occur (docs/concepts/leakage.md).
+            reveal which of these occur (`flobc docs leakage`).
         learning_rate: The rate of an optimizer that is part of the model, as in Lightning. A new chain takes it
             instead of that of the task's ``default_settings``.
 
@@ -332,10 +332,13 @@ def _as_array(values: Any, name: str) -> Any:
     if converted is None or converted.ndim == 0 or converted.dtype == object:
         hint = (
             "All examples need the same shape; pad the shorter ones "
-            "(docs/train/own-model.md#examples-of-different-sizes)."
+            "(`flobc docs own-model examples-of-different-sizes`)."
         )
         if isinstance(values, Mapping):
-            hint = "Put all targets into one array, or give Splits a dataset (docs/train/losses-and-metrics.md#several-targets)."
+            hint = (
+                "Put all targets into one array, or give Splits a dataset "
+                "(`flobc docs losses-and-metrics several-targets`)."
+            )
         elif not isinstance(values, Sequence | np.ndarray):
             hint = "Give a dataset to Splits as it is, and read a stream with flobc.collect_examples."
         raise DataError(

@@ -78,7 +78,7 @@ class TrainSettings:
         if self.optimizer not in get_args(OptimizerName):
             raise UsageError(
                 f"training.optimizer must be one of {', '.join(get_args(OptimizerName))}, not {self.optimizer!r}. For "
-                "another optimizer, pass a training loop to TorchTask (docs/train/own-model.md#your-own-training-loop)."
+                "another optimizer, pass a training loop to TorchTask (`flobc docs own-model your-own-training-loop`)."
             )
         convert_parameters(self)
         validate_parameters(self, "training.")

@@ -116,7 +116,7 @@ def _import_file(path: Path, attribute: str) -> Task:
     names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
     if len({id(namespace[name]) for name in names}) == 1:
         return _check_task(namespace[names[0]], f"{path}:{names[0]}")
-    which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see docs/train/own-model.md"
+    which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see `flobc docs own-model`"
     raise UsageError(f"The file {path} defines {which}.")
 
 
@@ -134,6 +134,6 @@ def _check_task(candidate: object, path: str) -> Task:
     if not isinstance(getattr(candidate, "default_settings", None), TrainSettings):
         missing.append("default_settings")
     if missing or not isinstance(candidate, Task):
-        raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see docs/train/own-model.md.")
+        raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see `flobc docs own-model`.")
     validate_capabilities(candidate)
     return candidate

@@ -105,7 +105,7 @@ def read_arguments(
     try:
         signature.bind(*[None] * inputs, **values)
     except TypeError as error:
-        raise UsageError(f"The {what} cannot be called ({error}); see docs/research/plugins.md.") from error
+        raise UsageError(f"The {what} cannot be called ({error}); see `flobc docs plugins`.") from error
     return values
 
 
@@ -188,5 +188,5 @@ def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Callable[..., 
         )
     function = import_current(source, code)
     if inspect.isclass(function) or not callable(function):
-        raise UsageError(f"The rule {source} is not a function; see docs/research/plugins.md.")
+        raise UsageError(f"The rule {source} is not a function; see `flobc docs plugins`.")
     return partial(function, **read_arguments(rule.arguments, function, f"rule {source}", inputs=RULE_INPUTS))

@@ -93,4 +93,4 @@ def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest
 def test_a_new_project_never_asks_a_package_index_for_flobc(tmp_path: Path) -> None:
     assert main(["init", str(tmp_path / "heart")]) == 0
     assert "flobc" not in (tmp_path / "heart" / "requirements.txt").read_text()
-    assert "pip install 'path/to/flobc[torch]'" in (tmp_path / "heart" / "README.md").read_text()
+    assert "needs FLoBC's extra `torch`" in (tmp_path / "heart" / "README.md").read_text()

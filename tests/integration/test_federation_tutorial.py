@@ -9,6 +9,7 @@ from collections import Counter
 import pytest
 
 from bench.tutorials.pages import ROOT, list_commands
+from flobc.cli.main import main
 from tests.support.running_sites import find_free_ports, require_programs, running_sites
 
 pytestmark = pytest.mark.slow
@@ -38,10 +39,8 @@ def follow(sites, kafka_address):
 def tutorial(tmp_path_factory, kafka_address):
     require_programs()
     faulthandler.cancel_dump_traceback_later()  # after five minutes, pytest would report the studies as a hang
-    checkout = tmp_path_factory.mktemp("checkout")
-    (checkout / "examples").symlink_to(ROOT / "examples")
-    folder = checkout / "build" / "federation"
-    folder.mkdir(parents=True)
+    folder = tmp_path_factory.mktemp("tutorial") / "federation"
+    assert main(["init", "--example", "federation", str(folder)]) == 0
     with running_sites(folder) as sites:
         outputs, federation = follow(sites, kafka_address)
         yield sites, outputs, federation
@@ -56,7 +55,7 @@ def test_each_organisation_needs_at_most_three_commands_and_no_variable():
     once = Counter(command.split()[3] for command in commands if command.startswith("flobc site"))
     assert once == dict.fromkeys(SITES, 2)
     assert sum(command.startswith("flobc federation") for command in commands) == 1
-    assert all(command.split()[0] in ("mkdir", "cd", "python", "flobc") for command in commands)
+    assert all(command.split()[0] in ("cd", "python", "flobc") for command in commands)
 
 
 @pytest.mark.parametrize(("study", "consented"), [("failure", SITES), ("laboratory", SITES), ("bleeding", SITES[:3])])

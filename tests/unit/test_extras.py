@@ -4,7 +4,6 @@
 """
 
 import importlib
-import json
 import re
 import shlex
 import subprocess
@@ -19,6 +18,7 @@ from flobc import extras
 from flobc.cli.main import main
 from flobc.errors import MissingExtraError
 from flobc.extras import EXTRAS, explaining_missing_extras, require_extras
+from flobc.version import __version__
 from tests.support.selection import slow_except
 from tests.support.small_chain import build_chain
 from tools.lock import PARTS
@@ -118,22 +118,28 @@ def test_other_failed_imports_are_not_blamed_on_an_extra(name: str) -> None:
     assert not isinstance(caught.value, MissingExtraError)
 
 
-def test_the_command_names_the_place_from_which_flobc_was_installed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("files", "has_pip", "advice"),
+    [
+        (["flobc-1.dist-info"], True, "run: {python} -m pip install 'flobc[s3]=={version}'"),
+        (["flobc-1.dist-info", "pyproject.toml"], True, "run: {python} -m pip install 'flobc[s3]=={version}'"),
+        (["flobc-1.dist-info", "uv"], False, "run: uv pip install -p {python} 'flobc[s3]=={version}'"),
+        (["flobc-1.dist-info"], False, "run: pip --python {python} install 'flobc[s3]=={version}'"),
+        (["pyproject.toml"], True, "run: {python} -m pip install -e '{folder}[s3]'"),
+        ([], True, "(`flobc docs containers add-packages`)"),
+    ],
+)
+def test_the_advice_fits_the_way_in_which_flobc_was_installed(
+    files: list[str], has_pip: bool, advice: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source = tmp_path / "my sources"
-    record = tmp_path / "site-packages" / "flobc-1.0.dist-info" / "direct_url.json"
-    record.parent.mkdir(parents=True)
-    record.write_text(json.dumps({"url": source.as_uri()}))
-    monkeypatch.setattr(extras, "__file__", str(tmp_path / "site-packages" / "flobc" / "extras.py"))
-    pip = shlex.join([sys.executable, "-m", "pip", "install"])
+    for name in files:
+        (tmp_path / name).touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(extras, "__file__", str(tmp_path / "flobc" / "extras.py"))
     monkeypatch.setitem(sys.modules, "boto3", None)
-
-    def describe_missing() -> str:
-        with pytest.raises(MissingExtraError) as caught:
-            require_extras("s3")
-        return str(caught.value)
-
-    assert describe_missing().endswith(f"in FLoBC's source folder, run: {pip} '.[s3]'")
-    source.mkdir()
-    assert describe_missing().endswith(f"run: {pip} '{source}[s3]'")
+    if not has_pip:
+        monkeypatch.setitem(sys.modules, "pip", None)
+    with pytest.raises(MissingExtraError) as caught:
+        require_extras("s3")
+    expected = advice.format(python=shlex.quote(sys.executable), version=__version__, folder=tmp_path)
+    assert str(caught.value).endswith(expected)

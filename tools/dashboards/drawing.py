@@ -121,7 +121,7 @@ def _build_panel(panel: Panel) -> PanelBuilder:
     built = _build_number(panel) if panel.kind in ("number", "name") else _build_lines(panel)
     description = panel.description
     if panel.limit is not None:
-        description += f" Alert: {panel.limit.alert} (docs/operate/runbooks/{panel.limit.alert}.md)."
+        description += f" Alert: {panel.limit.alert} (`flobc docs {panel.limit.alert}`)."
     built = built.title(panel.title).description(description).unit(panel.unit).datasource(SOURCE).span(panel.width)
     built = built.no_value(next(text for part, text in NO_DATA.items() if part in panel.queries[0].expr))
     if panel.decimals is not None:

@@ -1,4 +1,4 @@
-# Trainers and validators on GPUs (docs/operate/kubernetes.md): images with CUDA, and machines with NVIDIA's device plugin.
+# Trainers and validators on GPUs (`flobc docs kubernetes`): images with CUDA, and machines with NVIDIA's device plugin.
 image:
   references:
     trainer: registry.example.org/flobc/flobc-trainer:0.1.0-cuda

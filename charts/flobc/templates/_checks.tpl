@@ -21,7 +21,7 @@
 {{- $values := .Values -}}
 {{- $task := splitList ":" $values.chain.task | first -}}
 {{- if and (eq $task "data") (not (or $values.data.existingClaim $values.data.parties)) -}}
-{{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (docs/operate/kubernetes.md)." $values.chain.task) -}}
+{{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (`flobc docs kubernetes`)." $values.chain.task) -}}
 {{- end -}}
 {{- range $role, $count := dict "trainers" (include "flobc.trainers" .) "validators" (include "flobc.validators" .) -}}
 {{- $own := get $values $role -}}
@@ -34,7 +34,7 @@
 {{- fail (printf "chain.task is %s, but the images do not contain its data set; set data.existingClaim to a volume claim with it (or %s.dataStorage), use images of your own with the data (image.references), or use the task digits." $values.chain.task $role) -}}
 {{- end -}}
 {{- if not (or (has $task (list "data" "digits" "fashion-mnist" "mnist" "synthetic")) $image $own.extraVolumeMounts) -}}
-{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does, such as one of flobc ops build-image (docs/operate/task-image.md)." $values.chain.task (trimSuffix "s" $role)) -}}
+{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does, such as one of flobc ops build-image (`flobc docs task-image`)." $values.chain.task (trimSuffix "s" $role)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -171,7 +171,7 @@
 {{- /* Only three brokers start in parallel. The number of pods would be wrong while they are scaled to 0. */ -}}
 {{- $had := eq (dig "spec" "podManagementPolicy" "" (default dict $live)) "Parallel" | ternary 3 1 -}}
 {{- if and $live (ne $had (int $kafka.replicas)) -}}
-{{- fail (printf "kafka.bundled.replicas is %d, but this release's Kafka was created with %d, which cannot change; restore it, or move the chain to another Kafka (docs/operate/production.md)." (int $kafka.replicas) $had) -}}
+{{- fail (printf "kafka.bundled.replicas is %d, but this release's Kafka was created with %d, which cannot change; restore it, or move the chain to another Kafka (`flobc docs production`)." (int $kafka.replicas) $had) -}}
 {{- end -}}
 {{- $heapMi := div (include "flobc.amount" ($kafka.heap | replace "m" "Mi" | replace "g" "Gi") | float64) 1048576 -}}
 {{- $limit := dig "limits" "memory" "" $kafka.resources -}}

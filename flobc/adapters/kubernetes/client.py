@@ -24,8 +24,8 @@ RETRY_S = 2.0
 INSTANCE = "app.kubernetes.io/instance"
 COMPONENT = "app.kubernetes.io/component"
 """The labels on all objects of the chart: the release and the role."""
-LOAD_RIGHTS = "docs/operate/load-tests.md"
-SITE_RIGHTS = "docs/federate/sites-on-kubernetes.md"
+LOAD_RIGHTS = "`flobc docs load-tests`"
+SITE_RIGHTS = "`flobc docs sites-on-kubernetes`"
 _PASSING = (409, 429, 500, 502, 503, 504)
 
 

@@ -219,7 +219,7 @@ def contribution(
     rows = [list_cells(item, annotations.get_name(item.trainer)) for item in statement.contributions]
     shown = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
     hint = (
-        "Contributions are parts of the fall of the validators' loss; docs/audit/contribution.md explains their limits."
+        "Contributions are parts of the fall of the validators' loss; `flobc docs contribution` explains their limits."
     )
     names = {key.hex(): name for key, name in annotations.names.items()}
     data = describe_statement(statement) | ({} if annotations.study is None else {"names": names})

@@ -24,6 +24,4 @@ def check_rule(rule: str, kind: str, console: Console) -> None:
     results = [(each, f"differs: {found.problems[each]}" if each in found.problems else "same") for each in found.tried]
     console.answer(dataclasses.asdict(found), [("rule", found.name), *results, ("fingerprint", found.fingerprint)])
     if found.problems:
-        raise FlobcError(
-            f"The rule {rule} is not fit for validators on several machines; see docs/research/plugins.md."
-        )
+        raise FlobcError(f"The rule {rule} is not fit for validators on several machines; see `flobc docs plugins`.")

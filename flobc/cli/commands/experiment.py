@@ -52,7 +52,7 @@ def experiment(
 ) -> None:
     """Run an experiment with every seed, and write its report.
 
-    NAME is an experiment that --list shows. docs/research/experiments.md lists every key of FILE.yaml.
+    NAME is an experiment that --list shows. `flobc docs experiments` lists every key of FILE.yaml.
     """
     require_extras("operator", "torch")
     from flobc.experiments.definition import list_experiments, load_experiment  # noqa: PLC0415

@@ -1,14 +1,16 @@
-"""``flobc init``: write a small project with a task to edit."""
+"""``flobc init``: write a small project with a task to edit, or an example."""
 
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 
-from flobc.cli.click_extensions import argument, command
+from flobc.cli.click_extensions import argument, command, option
+from flobc.cli.examples import get_example, write_example
 from flobc.cli.output import Console
 from flobc.cli.run_directories import require_unused
-from flobc.config.value_types import path
+from flobc.config.value_types import path, text
 from flobc.data.party_files import new_directory
 from flobc.errors import UsageError
 
@@ -59,11 +61,11 @@ _README = """# {name}
 `task.py` defines the model and the data. To train it with six trainers and four validators on this machine:
 
 ```
-pip install 'path/to/flobc[torch]' -r requirements.txt
+pip install -r requirements.txt
 flobc run task.py
 ```
 
-`path/to/flobc` is FLoBC's source folder. Do not install FLoBC by name: a package index may not have it.
+The task needs FLoBC's extra `torch`. If it is missing, `flobc run` prints the command that installs it.
 
 `python -m pytest` trains for three rounds and checks the accuracy.
 
@@ -80,14 +82,40 @@ _FILES = {
 
 
 @command(example="init heart && cd heart && flobc run task.py")
-@argument("folder", path("NAME"))
-def init(folder: Path, console: Console) -> None:
-    """Write a small project with a task to edit, into the new folder NAME."""
+@argument("folder", path("FOLDER"), required=False)
+@option("--example", text("the name of an example", metavar="NAME"), "write this example; see: flobc list examples")
+def init(folder: Path | None, example: str | None, console: Console) -> None:
+    """Write a small project with a task to edit, or an example, into the new FOLDER.
+
+    With --example, the default FOLDER is the example's name.
+    """
+    if example is not None:
+        folder = folder or Path(example)
+        next_step = _write_example(example, folder)
+    elif folder is not None:
+        next_step = _write_project(folder)
+    else:
+        raise UsageError("flobc init needs FOLDER or --example; see: flobc init --help")
+    files = sorted(str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file())
+    hint = f"Continue with: cd {shlex.quote(str(folder))} && {next_step}"
+    console.answer({"directory": str(folder), "files": files}, str(folder), hint=hint)
+
+
+def _write_example(name: str, folder: Path) -> str:
+    """Write an example, and return what to do next."""
+    example = get_example(name)
+    require_unused(folder)
+    with new_directory(folder) as partial:
+        write_example(example, partial)
+    return example.command
+
+
+def _write_project(folder: Path) -> str:
+    """Write a new project, and return what to do next."""
     require_unused(folder)
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_. -]*", folder.name):
         raise UsageError(f"{folder.name!r} cannot be a project's name; use letters, digits, - and _.")
     with new_directory(folder) as partial:
-        for name, text in _FILES.items():
-            (partial / name).write_text(text.replace("{name}", folder.name), encoding="utf-8")
-    hint = f"Train it with: cd {folder} && flobc run task.py   Then edit task.py."
-    console.answer({"directory": str(folder), "files": sorted(_FILES)}, str(folder), hint=hint)
+        for name, content in _FILES.items():
+            (partial / name).write_text(content.replace("{name}", folder.name), encoding="utf-8")
+    return "flobc run task.py   Then edit task.py."

@@ -1,4 +1,4 @@
-"""``flobc list``: list tasks, presets, attacks and rules."""
+"""``flobc list``: list tasks, presets, attacks, rules and examples."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.attacks.registry import ATTACKS
 from flobc.cli.click_extensions import Group
+from flobc.cli.examples import EXAMPLES
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
 from flobc.preparation.presets import PRESETS
@@ -23,7 +24,7 @@ from flobc.user_code.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
 
 @click.group("list", cls=Group)
 def listing() -> None:
-    """List tasks, presets, attacks and rules."""
+    """List tasks, presets, attacks, rules and examples."""
 
 
 @listing.command()
@@ -77,5 +78,13 @@ def _list_plugins(console: Console, shipped: Mapping[str, Collection[str]], grou
     rows = [(name, kind, "shipped") for kind, names in shipped.items() for name in names]
     rows += [(name, "-", source) for name, source in sorted(installed.items())]
     data = {**{kind: list(names) for kind, names in shipped.items()}, "installed": installed}
-    hint = "Name your own as module:object or file.py:object (docs/research/plugins.md)."
+    hint = "Name your own as module:object or file.py:object (`flobc docs plugins`)."
     console.answer(data, table=(("name", "for", "from"), rows), hint=hint)
+
+
+@listing.command()
+def examples(console: Console) -> None:
+    """List the examples that flobc init can write."""
+    about = {name: example.about for name, example in EXAMPLES.items()}
+    hint = "Write one into a new folder with: flobc init --example NAME"
+    console.answer({"examples": about}, table=(("example", "about"), about.items()), hint=hint)

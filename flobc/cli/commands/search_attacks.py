@@ -66,7 +66,7 @@ def search_attacks(
     """Search the options of attacks for the one that harms a chain most, and write a report.
 
     The options of flobc run describe the chain. They replace the values in SCENARIO.yaml. See
-    docs/research/attack-search.md.
+    `flobc docs attack-search`.
     """
     require_extras("operator")
     from flobc.experiments.attack_search.findings import REPORT, show_damage  # noqa: PLC0415 - needs the extra

@@ -27,7 +27,7 @@ MAX_ROWS = 20
 _ROUND_TITLES = ("round", "time", "test accuracy", "accepted", "rejected", "bytes", "staleness", "closed by")
 
 
-@command(example="simulate examples/scenarios/stragglers.yaml --out results")
+@command(example="init --example scenarios && flobc simulate scenarios/stragglers.yaml --out results")
 @argument("scenario", path("SCENARIO.yaml"))
 @option("--dir", DIR, "directory for the chain and the results", "root")
 @option("--out", DIR, "directory for results.json, results.csv and trainers.csv")
@@ -47,7 +47,7 @@ def simulate(
 ) -> None:
     """Simulate a scenario on a virtual clock: a network, faults and attackers.
 
-    docs/research/simulation.md lists every key of SCENARIO.yaml.
+    `flobc docs simulation` lists every key of SCENARIO.yaml.
     """
     started_s = time.monotonic()
     given = {name: value for name, value in (("seed", seed), ("rounds", rounds)) if value is not None}

@@ -1,1 +1,1 @@
-"""Search the options of attacks for the worst case of one chain (docs/research/attack-search.md)."""
+"""Search the options of attacks for the worst case of one chain (`flobc docs attack-search`)."""

@@ -60,7 +60,7 @@ LIES = ("collusion", "inflation", "deflation")
 
 @dataclass(frozen=True)
 class AttackSearchResult:
-    """What ``search_attacks`` returns. docs/research/attack-search.md describes the columns of its tables.
+    """What ``search_attacks`` returns. `flobc docs attack-search` describes the columns of its tables.
 
     Attributes:
         unit: What the damage is measured in: points of accuracy, or the task's first metric.
@@ -165,7 +165,7 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
     else:
         path = expand_path(str(scenario))
         name = path.name
-        text = load_text(path, "scenario", "docs/research/simulation.md")
+        text = load_text(path, "scenario", "`flobc docs simulation`")
     source, root = parse_document(name, text)
     sections: dict[str, dict[str, str]] = {}
     for parameter, value in given.items():

@@ -51,13 +51,13 @@ class CustomLoopMixin:
         if not (self.train_model or self._module_loop) and hasattr(module, "training_step"):
             logger.warning(
                 "%s trains with the task's loss and settings; to use a training_step, define it in a LightningModule, "
-                "or call it in the task's train_model (docs/train/other-frameworks.md#lightning).",
+                "or call it in the task's train_model (`flobc docs other-frameworks lightning`).",
                 type(module).__name__,
             )
         if getattr(unwrap_keras(module), "compiled", False) is True:
             logger.warning(
                 "The model trains with the task's loss and settings, not with those of its compile(); give them to "
-                "TorchTask instead (docs/train/other-frameworks.md#keras)."
+                "TorchTask instead (`flobc docs other-frameworks keras`)."
             )
 
 

@@ -201,7 +201,7 @@ def _split_twister_state() -> tuple[bytes, bytes]:
     if not found:
         raise UsageError(
             f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
-            "could compute a task's noise; install the version of torch in requirements/torch.txt."
+            "could compute a task's noise; install a version of torch from 2.7 to 2.13."
         )
     return before, after
 

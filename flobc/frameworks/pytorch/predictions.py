@@ -28,7 +28,7 @@ from flobc.frameworks.pytorch.objectives import (
 )
 
 Kind = Literal["classes", "flags", "numbers"]
-DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (docs/train/losses-and-metrics.md#losses)"
+DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs losses-and-metrics losses`)"
 _TINY = 1e-300
 """Replaces a probability of 0, whose logarithm would look like the output of a model that diverged."""
 

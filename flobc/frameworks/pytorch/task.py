@@ -93,7 +93,7 @@ _EVALUATION_SEED = 0x5C02E
 """Seed of the random numbers that a model draws during evaluation. It is constant, so that scores are comparable."""
 _NO_LOSS = 1e-6
 """Blocks state a smaller loss as 0."""
-# With more parameters, a step of eight models at once does not fit into the cache (docs/train/own-model.md).
+# With more parameters, a step of eight models at once does not fit into the cache (`flobc docs own-model`).
 _LARGEST_TOGETHER = 32_768
 _NO_MASK_METRIC = "Blocks state no accuracy of pixels, because it hides missed regions; add metrics=['dice']."
 

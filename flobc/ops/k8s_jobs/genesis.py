@@ -75,7 +75,7 @@ def _require_supported(client: NamespaceClient, chain: str) -> None:
     except (UsageError, RemoteProtocolError) as error:
         raise UsageError(
             f"This version of FLoBC cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
-            "Keep the images (image.tag) of the version that runs now, or see charts/flobc/UPGRADING.md."
+            "Keep the images (image.tag) of the version that runs now, or see the chart's UPGRADING.md."
         ) from error
 
 

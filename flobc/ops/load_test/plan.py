@@ -158,12 +158,12 @@ def parse_ratio(text: str, nodes: int) -> LoadStep:
 
 def load_load_plan(path: Path) -> LoadPlan:
     """Read a plan file. **Raises** DataError when it cannot be read, UsageError that names the first invalid key."""
-    return read_plan(path.name, load_text(path, "plan", "docs/operate/load-tests.md"))
+    return read_plan(path.name, load_text(path, "plan", "`flobc docs load-tests`"))
 
 
 def read_plan(name: str, text: str) -> LoadPlan:
     """Read a plan from text. ``name`` is the plan's name if the text does not contain one. **Raises** UsageError."""
-    source, root = parse_document(name, text, "plan", "docs/operate/load-tests.md")
+    source, root = parse_document(name, text, "plan", "`flobc docs load-tests`")
     file = read_model(_PlanFile, source, root)
     steps = _list_steps(source, file)
     source.require(steps, "steps", "must have at least one ratio.")

@@ -97,7 +97,7 @@ def restore(file: IO[bytes], root: Path, *, is_latest: bool) -> Backup:
                     raise UsageError(
                         f"This backup ends at height {backup.sealed}. If the system was started again after the "
                         "backup, its validators have sealed later blocks, and must never seal these heights again: "
-                        "see docs/operate/archive.md. If it was not started again, add --latest."
+                        "see `flobc docs archive`. If it was not started again, add --latest."
                     )
                 source.extractall(Path(folder, "new"), _read_to_end(members), filter="data")
         except (tarfile.TarError, EOFError) as error:

@@ -1,7 +1,7 @@
 """Computes the Helm values for a task's image from a measurement of the task.
 
 The measurement covers the task's library, data and activations. The copies of the model that the services hold besides
-are added by the formulas of docs/operate/sizing.md.
+are added by the formulas of `flobc docs sizing`.
 """
 
 from __future__ import annotations

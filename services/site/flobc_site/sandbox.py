@@ -1,4 +1,4 @@
-"""Runs studies on the site's own machine, each in a sandbox of bubblewrap (``docs/federate/sites.md`` has its limits).
+"""Runs studies on the site's own machine, each in a sandbox of bubblewrap (`flobc docs sites` has its limits).
 
 A study sees the system's programs, Python with its packages, its own folder, and one data set. It has its own list of
 processes and almost no variables. It shares the machine's network, because its nodes talk to Kafka and to other sites.

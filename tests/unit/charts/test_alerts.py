@@ -60,7 +60,7 @@ def test_each_alert_has_its_runbook_and_says_so() -> None:
     for name, rule in alerts.items():
         assert rule["labels"]["severity"] in ("warning", "critical")
         assert {"summary", "description", "runbook"} == rule["annotations"].keys()
-        assert rule["annotations"]["runbook"] == f"docs/operate/runbooks/{name}.md"
+        assert rule["annotations"]["runbook"] == f"flobc docs {name}"
         assert f"| [{name}]({name}.md) | {rule['labels']['severity']} |" in table
         text = (RUNBOOKS / f"{name}.md").read_text()
         assert text.startswith(f"# {name}\n")

@@ -173,7 +173,7 @@ def test_every_alert_is_a_threshold_of_some_panel() -> None:
     limits: dict[str, set[float]] = {}
     for path in BOARDS:
         for panel in load_panels(path):
-            for alert in re.findall(r"Alert: (\w+) \(docs/operate/runbooks/\1\.md\)\.", panel["description"]):
+            for alert in re.findall(r"Alert: (\w+) \(`flobc docs \1`\)\.", panel["description"]):
                 steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"]
                 assert len(steps) == 2, panel["title"]
                 limits.setdefault(alert, set()).add(steps[1]["value"])

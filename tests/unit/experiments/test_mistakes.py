@@ -89,7 +89,5 @@ def test_invalid_name() -> None:
 
 
 def test_missing_file() -> None:
-    with pytest.raises(
-        DataError, match=r"There is no experiment nowhere\.yaml; docs/research/experiments\.md shows one"
-    ):
+    with pytest.raises(DataError, match=r"There is no experiment nowhere\.yaml; `flobc docs experiments` shows one"):
         load_experiment("nowhere.yaml")

@@ -278,7 +278,7 @@ MISTAKES = {
         "has more than 100000 values",
     ),
     "lists in lists": ("run: " + "[" * 60 + "]" * 60, 1, "the scenario", "nested too deeply"),
-    "a key without end": (f"run:\n  {'x' * 1000}: 1", 2, "run.xxx", "docs/reference/parameters.md"),
+    "a key without end": (f"run:\n  {'x' * 1000}: 1", 2, "run.xxx", "flobc docs parameters"),
     "the name of a field for its key": ("partitions:\n  - {from_: 1s, to: 5s}", 2, "partitions.0.from_", "'from'?"),
     "word among the numbers of nodes": (
         "partitions:\n  - {from: 1s, to: 5s, trainers: [0, x]}",

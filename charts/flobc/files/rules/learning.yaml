@@ -8,7 +8,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the updates are rejected."
           description: "More than half of what trainers sent in ten minutes was worse than nothing, or faulty."
-          runbook: docs/operate/runbooks/RejectionRateHigh.md
+          runbook: flobc docs RejectionRateHigh
       - alert: TrainerLeftOut
         expr: max by (namespace, release) (flobc_notices{kind="left_out"}) > 0
         for: 10m
@@ -16,7 +16,7 @@ groups:
         annotations:
           summary: "Trainers that are left out round after round: {{ $value }}."
           description: "Their data does not reach the model. Their logs and flobc doctor name the likely cause."
-          runbook: docs/operate/runbooks/TrainerLeftOut.md
+          runbook: flobc docs TrainerLeftOut
       - alert: TrustConcentrated
         expr: >-
           max by (namespace, release) (flobc_trust_top_share_ratio{top="1"}) > 0.5
@@ -26,7 +26,7 @@ groups:
         annotations:
           summary: "One trainer holds {{ $value | humanizePercentage }} of all trust."
           description: "The model follows one trainer's data more than all others' together."
-          runbook: docs/operate/runbooks/TrustConcentrated.md
+          runbook: flobc docs TrustConcentrated
       - alert: ModelRegressed
         # Only losses of the same validators are comparable. The median also moves while one of them restarts, so the
         # best loss is a percentile. A service that catches up reports an early, high loss, so the lowest report counts.
@@ -39,4 +39,4 @@ groups:
         annotations:
           summary: "The model's loss is {{ $value }}, a fifth above its best of the last hour."
           description: "The validators' median says that the model has become worse."
-          runbook: docs/operate/runbooks/ModelRegressed.md
+          runbook: flobc docs ModelRegressed

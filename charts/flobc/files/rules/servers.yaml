@@ -8,7 +8,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }} reads what was written {{ $value | humanizeDuration }} ago."
           description: "It reads the topic {{ $labels.topic }} more slowly than others write it."
-          runbook: docs/operate/runbooks/ConsumerBehind.md
+          runbook: flobc docs ConsumerBehind
       - alert: PublishErrors
         expr: increase(flobc_kafka_publish_errors_total[5m]) > 0
         for: 2m
@@ -16,7 +16,7 @@ groups:
         annotations:
           summary: "Kafka does not take what {{ $labels.job }} {{ $labels.instance }} writes."
           description: "Appends to the topic {{ $labels.topic }} fail; they are tried again."
-          runbook: docs/operate/runbooks/PublishErrors.md
+          runbook: flobc docs PublishErrors
       - alert: LedgerWriteErrors
         expr: increase(flobc_job_failures_total{work="record"}[5m]) > 0
         for: 2m
@@ -24,7 +24,7 @@ groups:
         annotations:
           summary: "Ledger {{ $labels.instance }} cannot record blocks."
           description: "Redis does not take them, or no validator gives the newest model. The chain goes on; trainers do not see it."
-          runbook: docs/operate/runbooks/LedgerWriteErrors.md
+          runbook: flobc docs LedgerWriteErrors
       - alert: RedisDown
         expr: max by (namespace, release) (flobc_redis_up) == 0
         for: 1m
@@ -32,14 +32,14 @@ groups:
         annotations:
           summary: "No ledger reaches Redis."
           description: "Blocks wait to be recorded and nobody can read the chain."
-          runbook: docs/operate/runbooks/RedisDown.md
+          runbook: flobc docs RedisDown
       - alert: RedisEvicting
         expr: max by (namespace, release) (increase(flobc_redis_evicted_keys_total[10m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Redis drops keys for want of memory."
           description: "Parts of blocks and models are lost; its maxmemory-policy has been changed."
-          runbook: docs/operate/runbooks/RedisEvicting.md
+          runbook: flobc docs RedisEvicting
       - alert: RedisPersistenceFailing
         expr: min by (namespace, release) (flobc_redis_persistence_ok and flobc_redis_up == 1) == 0
         for: 1m
@@ -47,7 +47,7 @@ groups:
         annotations:
           summary: "Redis cannot write to its disk."
           description: "A restart of Redis would lose the newest blocks."
-          runbook: docs/operate/runbooks/RedisPersistenceFailing.md
+          runbook: flobc docs RedisPersistenceFailing
       - alert: StoreFillsSoon
         expr: (flobc:store_days_left:min > 0) < 7
         for: 30m
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: "The store {{ $labels.store }}{{ with $labels.instance }} of {{ . }}{{ end }} is full in {{ printf \"%.1f\" $value }} days."
           description: "It grows by as much as is still free within this time."
-          runbook: docs/operate/runbooks/StoreFillsSoon.md
+          runbook: flobc docs StoreFillsSoon
       - alert: StoreFull
         expr: flobc:store_days_left:min == 0
         for: 2m
@@ -63,4 +63,4 @@ groups:
         annotations:
           summary: "The store {{ $labels.store }}{{ with $labels.instance }} of {{ . }}{{ end }} is full."
           description: "Writes there fail, or will soon. The chain waits for what it cannot write."
-          runbook: docs/operate/runbooks/StoreFull.md
+          runbook: flobc docs StoreFull

@@ -8,7 +8,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }} does not answer Prometheus."
           description: "The service is gone, hangs, or cannot be reached."
-          runbook: docs/operate/runbooks/TargetDown.md
+          runbook: flobc docs TargetDown
       - alert: NotReady
         expr: flobc_ready == 0
         for: 10m
@@ -16,7 +16,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }} runs and is not ready."
           description: "It has not caught up with the chain, or lacks what it needs to begin."
-          runbook: docs/operate/runbooks/NotReady.md
+          runbook: flobc docs NotReady
       - alert: NodeHindered
         expr: flobc_nodes_hindered > 0
         for: 5m
@@ -24,7 +24,7 @@ groups:
         annotations:
           summary: "{{ $value }} of the nodes of {{ $labels.job }} {{ $labels.instance }} cannot take part."
           description: "Its data lacks a value, its updates come too late or are never decided, or the chain does not let it in."
-          runbook: docs/operate/runbooks/NodeHindered.md
+          runbook: flobc docs NodeHindered
       - alert: ServiceRestarting
         # Kubernetes waits up to five minutes between two restarts.
         # Scaling and upgrades start services too, but they reset flobc_restarts.
@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }} has started {{ $value }} times in half an hour."
           description: "It ends again and again for a reason that a restart does not mend."
-          runbook: docs/operate/runbooks/ServiceRestarting.md
+          runbook: flobc docs ServiceRestarting
       - alert: GrpcErrors
         expr: flobc:grpc_errors:ratio5m > 0.05
         for: 10m
@@ -43,4 +43,4 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.job }}s' answers are errors."
           description: "Their stores are away or damaged, or clients take nothing from their streams."
-          runbook: docs/operate/runbooks/GrpcErrors.md
+          runbook: flobc docs GrpcErrors

@@ -97,6 +97,6 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
     data = {"image": built.reference, "task": built.task, "values": str(values_file), **dataclasses.asdict(measured)}
     hint = (
         f"The image contains a plug-in rule only if it is in {recipe.folder} or in the task's requirements.\n"
-        f"Install it with: helm install NAME CHART -f {values_file} -f YOUR-VALUES (docs/operate/task-image.md)"
+        f"Install it with: helm install NAME CHART -f {values_file} -f YOUR-VALUES (`flobc docs task-image`)"
     )
     console.answer({**data, "weights_bytes": built.weights_bytes}, fields, hint=hint)

@@ -117,7 +117,7 @@ def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> S
     return KubernetesScaler(cluster, target.namespace, target.release, target.find_helm(target.release, timeout_s))
 
 
-@command("load-test", example="ops load-test examples/load/ratio.yaml --out load-ratio")
+@command("load-test", example="init --example load && flobc ops load-test load/ratio.yaml --out load-ratio")
 @argument("plan_file", path("PLAN"))
 @option("--out", DIR, "directory for measurements and report; repeat the command to resume", required=True)
 @flag("--keep", "keep the directory of the system that this command starts")
@@ -135,7 +135,7 @@ def load_test(
 ) -> None:
     """Measure a system with each number of trainers and validators in a plan, and write a report.
 
-    docs/operate/load-tests.md describes the YAML file PLAN. For a release, --ledger is the address at which
+    `flobc docs load-tests` describes the YAML file PLAN. For a release, --ledger is the address at which
     this machine reaches a ledger (default: through the Kubernetes API), and --kafka is required to detect lost updates.
     """
     require_extras("operator")

@@ -774,7 +774,7 @@ spec:
       for: 1m
       labels: {severity: critical}
       annotations: {summary: 'No block for {{ $value | humanizeDuration }}.', description: 'Five round timeouts and a minute
-          have gone by without a new certified block: training stands still.', runbook: docs/operate/runbooks/ChainStalled.md}
+          have gone by without a new certified block: training stands still.', runbook: flobc docs ChainStalled}
     - alert: QuorumAtRisk
       expr: max by (namespace, release) (flobc_validators_heard) <= max by (namespace, release) (flobc_quorum) and max by
         (namespace, release) (flobc_validators) > max by (namespace, release) (flobc_quorum) unless on (namespace, release)
@@ -782,7 +782,7 @@ spec:
       for: 5m
       labels: {severity: warning}
       annotations: {summary: 'Only {{ $value }} validators take part, no more than must agree.', description: The next validator
-          that goes away stops the chain., runbook: docs/operate/runbooks/QuorumAtRisk.md}
+          that goes away stops the chain., runbook: flobc docs QuorumAtRisk}
     - alert: ValidatorSilent
       expr: max by (namespace, release) (flobc_validators) - max by (namespace, release) (flobc_validators_heard) > 0 and
         max by (namespace, release) (flobc_validators_heard) > max by (namespace, release) (flobc_quorum) unless on (namespace,
@@ -790,23 +790,23 @@ spec:
       for: 10m
       labels: {severity: warning}
       annotations: {summary: '{{ $value }} of the validators took no part in the last five rounds.', description: 'The chain
-          continues without them, but fewer may fail.', runbook: docs/operate/runbooks/ValidatorSilent.md}
+          continues without them, but fewer may fail.', runbook: flobc docs ValidatorSilent}
     - alert: ReadyMismatch
       expr: max by (namespace, release, validator) (increase(flobc_ready_mismatches_total[15m])) > 0
       labels: {severity: critical}
       annotations: {summary: 'Validator {{ $labels.validator }} computes another model than the quorum.', description: 'Aggregation
-          is exact, so a different model means a broken machine, other code or damaged payloads.', runbook: docs/operate/runbooks/ReadyMismatch.md}
+          is exact, so a different model means a broken machine, other code or damaged payloads.', runbook: flobc docs ReadyMismatch}
     - alert: EvidenceRecorded
       expr: max by (namespace, release, role) (increase(flobc_evidence_total[15m])) > 0
       labels: {severity: warning}
       annotations: {summary: 'A block holds evidence against a {{ $labels.role }}.', description: 'It signed two records of
-          which an honest key signs one: it cheats, or its key is used twice.', runbook: docs/operate/runbooks/EvidenceRecorded.md}
+          which an honest key signs one: it cheats, or its key is used twice.', runbook: flobc docs EvidenceRecorded}
     - alert: FollowerBehind
       expr: flobc:height:max - on (namespace, release) group_right () flobc_height > 5
       for: 5m
       labels: {severity: warning}
       annotations: {summary: '{{ $labels.instance }} is {{ $value }} blocks behind.', description: A service knows an older
-          head than others do., runbook: docs/operate/runbooks/FollowerBehind.md}
+          head than others do., runbook: flobc docs FollowerBehind}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -823,20 +823,20 @@ spec:
       for: 5m
       labels: {severity: warning}
       annotations: {summary: '{{ $value | humanizePercentage }} of the updates are rejected.', description: 'More than half
-          of what trainers sent in ten minutes was worse than nothing, or faulty.', runbook: docs/operate/runbooks/RejectionRateHigh.md}
+          of what trainers sent in ten minutes was worse than nothing, or faulty.', runbook: flobc docs RejectionRateHigh}
     - alert: TrainerLeftOut
       expr: max by (namespace, release) (flobc_notices{kind="left_out"}) > 0
       for: 10m
       labels: {severity: warning}
       annotations: {summary: 'Trainers that are left out round after round: {{ $value }}.', description: Their data does not
-          reach the model. Their logs and flobc doctor name the likely cause., runbook: docs/operate/runbooks/TrainerLeftOut.md}
+          reach the model. Their logs and flobc doctor name the likely cause., runbook: flobc docs TrainerLeftOut}
     - alert: TrustConcentrated
       expr: max by (namespace, release) (flobc_trust_top_share_ratio{top="1"}) > 0.5 and max by (namespace, release) (flobc_trainers{standing="admitted"})
         > 3
       for: 10m
       labels: {severity: warning}
       annotations: {summary: 'One trainer holds {{ $value | humanizePercentage }} of all trust.', description: The model follows
-          one trainer's data more than all others' together., runbook: docs/operate/runbooks/TrustConcentrated.md}
+          one trainer's data more than all others' together., runbook: flobc docs TrustConcentrated}
     - alert: ModelRegressed
       expr: max by (namespace, release) (min by (namespace, release, configured_at) (flobc_model_loss) > 0.02 + min by (namespace,
         release, configured_at) (quantile_over_time(0.1, flobc_model_loss[1h])) + 0.2 * abs(min by (namespace, release, configured_at)
@@ -844,7 +844,7 @@ spec:
       for: 5m
       labels: {severity: warning}
       annotations: {summary: 'The model''s loss is {{ $value }}, a fifth above its best of the last hour.', description: The
-          validators' median says that the model has become worse., runbook: docs/operate/runbooks/ModelRegressed.md}
+          validators' median says that the model has become worse., runbook: flobc docs ModelRegressed}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -887,48 +887,50 @@ spec:
       for: 5m
       labels: {severity: warning}
       annotations: {summary: '{{ $labels.job }} {{ $labels.instance }} reads what was written {{ $value | humanizeDuration
-          }} ago.', description: 'It reads the topic {{ $labels.topic }} more slowly than others write it.', runbook: docs/operate/runbooks/ConsumerBehind.md}
+          }} ago.', description: 'It reads the topic {{ $labels.topic }} more slowly than others write it.', runbook: flobc
+          docs ConsumerBehind}
     - alert: PublishErrors
       expr: increase(flobc_kafka_publish_errors_total[5m]) > 0
       for: 2m
       labels: {severity: warning}
       annotations: {summary: 'Kafka does not take what {{ $labels.job }} {{ $labels.instance }} writes.', description: 'Appends
-          to the topic {{ $labels.topic }} fail; they are tried again.', runbook: docs/operate/runbooks/PublishErrors.md}
+          to the topic {{ $labels.topic }} fail; they are tried again.', runbook: flobc docs PublishErrors}
     - alert: LedgerWriteErrors
       expr: increase(flobc_job_failures_total{work="record"}[5m]) > 0
       for: 2m
       labels: {severity: critical}
       annotations: {summary: 'Ledger {{ $labels.instance }} cannot record blocks.', description: 'Redis does not take them,
-          or no validator gives the newest model. The chain goes on; trainers do not see it.', runbook: docs/operate/runbooks/LedgerWriteErrors.md}
+          or no validator gives the newest model. The chain goes on; trainers do not see it.', runbook: flobc docs LedgerWriteErrors}
     - alert: RedisDown
       expr: max by (namespace, release) (flobc_redis_up) == 0
       for: 1m
       labels: {severity: critical}
       annotations: {summary: No ledger reaches Redis., description: Blocks wait to be recorded and nobody can read the chain.,
-        runbook: docs/operate/runbooks/RedisDown.md}
+        runbook: flobc docs RedisDown}
     - alert: RedisEvicting
       expr: max by (namespace, release) (increase(flobc_redis_evicted_keys_total[10m])) > 0
       labels: {severity: critical}
       annotations: {summary: Redis drops keys for want of memory., description: Parts of blocks and models are lost; its maxmemory-policy
-          has been changed., runbook: docs/operate/runbooks/RedisEvicting.md}
+          has been changed., runbook: flobc docs RedisEvicting}
     - alert: RedisPersistenceFailing
       expr: min by (namespace, release) (flobc_redis_persistence_ok and flobc_redis_up == 1) == 0
       for: 1m
       labels: {severity: critical}
       annotations: {summary: Redis cannot write to its disk., description: A restart of Redis would lose the newest blocks.,
-        runbook: docs/operate/runbooks/RedisPersistenceFailing.md}
+        runbook: flobc docs RedisPersistenceFailing}
     - alert: StoreFillsSoon
       expr: (flobc:store_days_left:min > 0) < 7
       for: 30m
       labels: {severity: warning}
       annotations: {summary: 'The store {{ $labels.store }}{{ with $labels.instance }} of {{ . }}{{ end }} is full in {{ printf
-          "%.1f" $value }} days.', description: It grows by as much as is still free within this time., runbook: docs/operate/runbooks/StoreFillsSoon.md}
+          "%.1f" $value }} days.', description: It grows by as much as is still free within this time., runbook: flobc docs
+          StoreFillsSoon}
     - alert: StoreFull
       expr: flobc:store_days_left:min == 0
       for: 2m
       labels: {severity: critical}
       annotations: {summary: 'The store {{ $labels.store }}{{ with $labels.instance }} of {{ . }}{{ end }} is full.', description: 'Writes
-          there fail, or will soon. The chain waits for what it cannot write.', runbook: docs/operate/runbooks/StoreFull.md}
+          there fail, or will soon. The chain waits for what it cannot write.', runbook: flobc docs StoreFull}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -945,31 +947,32 @@ spec:
       for: 2m
       labels: {severity: critical}
       annotations: {summary: '{{ $labels.job }} {{ $labels.instance }} does not answer Prometheus.', description: 'The service
-          is gone, hangs, or cannot be reached.', runbook: docs/operate/runbooks/TargetDown.md}
+          is gone, hangs, or cannot be reached.', runbook: flobc docs TargetDown}
     - alert: NotReady
       expr: flobc_ready == 0
       for: 10m
       labels: {severity: warning}
       annotations: {summary: '{{ $labels.job }} {{ $labels.instance }} runs and is not ready.', description: 'It has not caught
-          up with the chain, or lacks what it needs to begin.', runbook: docs/operate/runbooks/NotReady.md}
+          up with the chain, or lacks what it needs to begin.', runbook: flobc docs NotReady}
     - alert: NodeHindered
       expr: flobc_nodes_hindered > 0
       for: 5m
       labels: {severity: warning}
       annotations: {summary: '{{ $value }} of the nodes of {{ $labels.job }} {{ $labels.instance }} cannot take part.', description: 'Its
-          data lacks a value, its updates come too late or are never decided, or the chain does not let it in.', runbook: docs/operate/runbooks/NodeHindered.md}
+          data lacks a value, its updates come too late or are never decided, or the chain does not let it in.', runbook: flobc
+          docs NodeHindered}
     - alert: ServiceRestarting
       expr: changes(process_start_time_seconds{job=~"trainer|validator|ledger", release!=""}[30m]) > 3 and last_over_time(flobc_restarts[30m])
         > 3
       labels: {severity: warning}
       annotations: {summary: '{{ $labels.job }} {{ $labels.instance }} has started {{ $value }} times in half an hour.', description: It
-          ends again and again for a reason that a restart does not mend., runbook: docs/operate/runbooks/ServiceRestarting.md}
+          ends again and again for a reason that a restart does not mend., runbook: flobc docs ServiceRestarting}
     - alert: GrpcErrors
       expr: flobc:grpc_errors:ratio5m > 0.05
       for: 10m
       labels: {severity: warning}
       annotations: {summary: '{{ $value | humanizePercentage }} of the {{ $labels.job }}s'' answers are errors.', description: 'Their
-          stores are away or damaged, or clients take nothing from their streams.', runbook: docs/operate/runbooks/GrpcErrors.md}
+          stores are away or damaged, or clients take nothing from their streams.', runbook: flobc docs GrpcErrors}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -1461,7 +1464,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
-      annotations: {checksum/rules: 3c9ade9d6410381f3bb4c9c642d6388db247026b1e7c8a8f215a468c6ae0012e}
+      annotations: {checksum/rules: 03650c24e0a3696cc320a6fc02b69e8d7f642712b55f7056e5edccb7a2148f02}
     spec:
       enableServiceLinks: false
       serviceAccountName: r1-flobc-prometheus

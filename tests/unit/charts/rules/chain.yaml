@@ -20,7 +20,7 @@ tests:
             exp_annotations:
               summary: "No block for 10m 0s."
               description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
-              runbook: docs/operate/runbooks/ChainStalled.md
+              runbook: flobc docs ChainStalled
   - name: "ChainStalled: a block every minute"
     interval: 1m
     input_series:
@@ -70,7 +70,7 @@ tests:
             exp_annotations:
               summary: "No block for 40m 0s."
               description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
-              runbook: docs/operate/runbooks/ChainStalled.md
+              runbook: flobc docs ChainStalled
   - name: "ChainStalled: one service knows of new blocks"
     interval: 1m
     input_series:
@@ -109,7 +109,7 @@ tests:
             exp_annotations:
               summary: "No block for 10m 0s."
               description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
-              runbook: docs/operate/runbooks/ChainStalled.md
+              runbook: flobc docs ChainStalled
   - name: "ValidatorSilent: one of seven has no pod"
     interval: 1m
     input_series:
@@ -127,7 +127,7 @@ tests:
             exp_annotations:
               summary: "1 of the validators took no part in the last five rounds."
               description: "The chain continues without them, but fewer may fail."
-              runbook: docs/operate/runbooks/ValidatorSilent.md
+              runbook: flobc docs ValidatorSilent
   - name: "ValidatorSilent: all take part"
     interval: 1m
     input_series:
@@ -171,7 +171,7 @@ tests:
             exp_annotations:
               summary: "Only 3 validators take part, no more than must agree."
               description: "The next validator that goes away stops the chain."
-              runbook: docs/operate/runbooks/QuorumAtRisk.md
+              runbook: flobc docs QuorumAtRisk
   - name: "QuorumAtRisk: all four"
     interval: 1m
     input_series:
@@ -211,7 +211,7 @@ tests:
             exp_annotations:
               summary: "Validator 2 computes another model than the quorum."
               description: "Aggregation is exact, so a different model means a broken machine, other code or damaged payloads."
-              runbook: docs/operate/runbooks/ReadyMismatch.md
+              runbook: flobc docs ReadyMismatch
   - name: "ReadyMismatch: none"
     interval: 1m
     input_series:
@@ -245,7 +245,7 @@ tests:
             exp_annotations:
               summary: "A block holds evidence against a trainer."
               description: "It signed two records of which an honest key signs one: it cheats, or its key is used twice."
-              runbook: docs/operate/runbooks/EvidenceRecorded.md
+              runbook: flobc docs EvidenceRecorded
   - name: "EvidenceRecorded: none"
     interval: 1m
     input_series:
@@ -270,7 +270,7 @@ tests:
             exp_annotations:
               summary: "a is 19 blocks behind."
               description: "A service knows an older head than others do."
-              runbook: docs/operate/runbooks/FollowerBehind.md
+              runbook: flobc docs FollowerBehind
   - name: "FollowerBehind: a ledger one block behind"
     interval: 1m
     input_series:

@@ -18,7 +18,7 @@ tests:
             exp_annotations:
               summary: "75% of the updates are rejected."
               description: "More than half of what trainers sent in ten minutes was worse than nothing, or faulty."
-              runbook: docs/operate/runbooks/RejectionRateHigh.md
+              runbook: flobc docs RejectionRateHigh
   - name: "RejectionRateHigh: one of four"
     interval: 1m
     input_series:
@@ -58,7 +58,7 @@ tests:
             exp_annotations:
               summary: "Trainers that are left out round after round: 2."
               description: "Their data does not reach the model. Their logs and flobc doctor name the likely cause."
-              runbook: docs/operate/runbooks/TrainerLeftOut.md
+              runbook: flobc docs TrainerLeftOut
       - eval_time: 40m
         alertname: TrainerLeftOut
         exp_alerts: []
@@ -79,7 +79,7 @@ tests:
             exp_annotations:
               summary: "One trainer holds 60% of all trust."
               description: "The model follows one trainer's data more than all others' together."
-              runbook: docs/operate/runbooks/TrustConcentrated.md
+              runbook: flobc docs TrustConcentrated
   - name: "TrustConcentrated: shared among ten"
     interval: 1m
     input_series:
@@ -119,7 +119,7 @@ tests:
             exp_annotations:
               summary: "The model's loss is 2, a fifth above its best of the last hour."
               description: "The validators' median says that the model has become worse."
-              runbook: docs/operate/runbooks/ModelRegressed.md
+              runbook: flobc docs ModelRegressed
   - name: "ModelRegressed: the loss falls"
     interval: 1m
     input_series:
@@ -184,4 +184,4 @@ tests:
             exp_annotations:
               summary: "The model's loss is 2, a fifth above its best of the last hour."
               description: "The validators' median says that the model has become worse."
-              runbook: docs/operate/runbooks/ModelRegressed.md
+              runbook: flobc docs ModelRegressed

@@ -16,7 +16,7 @@ tests:
             exp_annotations:
               summary: "ledger a reads what was written 2m 0s ago."
               description: "It reads the topic log more slowly than others write it."
-              runbook: docs/operate/runbooks/ConsumerBehind.md
+              runbook: flobc docs ConsumerBehind
   - name: "ConsumerBehind: caught up"
     interval: 1m
     input_series:
@@ -48,7 +48,7 @@ tests:
             exp_annotations:
               summary: "Kafka does not take what ledger a writes."
               description: "Appends to the topic log fail; they are tried again."
-              runbook: docs/operate/runbooks/PublishErrors.md
+              runbook: flobc docs PublishErrors
   - name: "PublishErrors: none"
     interval: 1m
     input_series:
@@ -71,7 +71,7 @@ tests:
             exp_annotations:
               summary: "Ledger a cannot record blocks."
               description: "Redis does not take them, or no validator gives the newest model. The chain goes on; trainers do not see it."
-              runbook: docs/operate/runbooks/LedgerWriteErrors.md
+              runbook: flobc docs LedgerWriteErrors
   - name: "LedgerWriteErrors: none, and other work fails"
     interval: 1m
     input_series:
@@ -96,7 +96,7 @@ tests:
             exp_annotations:
               summary: "No ledger reaches Redis."
               description: "Blocks wait to be recorded and nobody can read the chain."
-              runbook: docs/operate/runbooks/RedisDown.md
+              runbook: flobc docs RedisDown
   - name: "RedisDown: for one of two"
     interval: 1m
     input_series:
@@ -121,7 +121,7 @@ tests:
             exp_annotations:
               summary: "Redis drops keys for want of memory."
               description: "Parts of blocks and models are lost; its maxmemory-policy has been changed."
-              runbook: docs/operate/runbooks/RedisEvicting.md
+              runbook: flobc docs RedisEvicting
   - name: "RedisEvicting: none"
     interval: 1m
     input_series:
@@ -146,7 +146,7 @@ tests:
             exp_annotations:
               summary: "Redis cannot write to its disk."
               description: "A restart of Redis would lose the newest blocks."
-              runbook: docs/operate/runbooks/RedisPersistenceFailing.md
+              runbook: flobc docs RedisPersistenceFailing
   - name: "RedisPersistenceFailing: all is kept"
     interval: 1m
     input_series:
@@ -188,12 +188,12 @@ tests:
             exp_annotations:
               summary: "The store redis is full in 3.0 days."
               description: "It grows by as much as is still free within this time."
-              runbook: docs/operate/runbooks/StoreFillsSoon.md
+              runbook: flobc docs StoreFillsSoon
           - exp_labels: {severity: "warning", namespace: "n", release: "r", store: "disk", job: "trainer", instance: "c"}
             exp_annotations:
               summary: "The store disk of c is full in 5.2 days."
               description: "It grows by as much as is still free within this time."
-              runbook: docs/operate/runbooks/StoreFillsSoon.md
+              runbook: flobc docs StoreFillsSoon
   - name: "StoreFillsSoon: later, for a moment, or full already"
     interval: 1m
     input_series:
@@ -220,7 +220,7 @@ tests:
             exp_annotations:
               summary: "The store kafka-1 is full."
               description: "Writes there fail, or will soon. The chain waits for what it cannot write."
-              runbook: docs/operate/runbooks/StoreFull.md
+              runbook: flobc docs StoreFull
   - name: "StoreFull: almost"
     interval: 1m
     input_series:

@@ -16,7 +16,7 @@ tests:
             exp_annotations:
               summary: "validator v does not answer Prometheus."
               description: "The service is gone, hangs, or cannot be reached."
-              runbook: docs/operate/runbooks/TargetDown.md
+              runbook: flobc docs TargetDown
   - name: "TargetDown: it answers"
     interval: 1m
     input_series:
@@ -48,7 +48,7 @@ tests:
             exp_annotations:
               summary: "1 of the nodes of trainer t cannot take part."
               description: "Its data lacks a value, its updates come too late or are never decided, or the chain does not let it in."
-              runbook: docs/operate/runbooks/NodeHindered.md
+              runbook: flobc docs NodeHindered
   - name: "NodeHindered: for a moment"
     interval: 1m
     input_series:
@@ -71,7 +71,7 @@ tests:
             exp_annotations:
               summary: "validator v runs and is not ready."
               description: "It has not caught up with the chain, or lacks what it needs to begin."
-              runbook: docs/operate/runbooks/NotReady.md
+              runbook: flobc docs NotReady
   - name: "NotReady: only at the start"
     interval: 1m
     input_series:
@@ -96,7 +96,7 @@ tests:
             exp_annotations:
               summary: "validator v has started 4 times in half an hour."
               description: "It ends again and again for a reason that a restart does not mend."
-              runbook: docs/operate/runbooks/ServiceRestarting.md
+              runbook: flobc docs ServiceRestarting
   - name: "ServiceRestarting: scaled down and up every two minutes, and one failure"
     interval: 1m
     input_series:
@@ -136,7 +136,7 @@ tests:
             exp_annotations:
               summary: "33.33% of the ledgers' answers are errors."
               description: "Their stores are away or damaged, or clients take nothing from their streams."
-              runbook: docs/operate/runbooks/GrpcErrors.md
+              runbook: flobc docs GrpcErrors
   - name: "GrpcErrors: one in a hundred; not to hold something is no error"
     interval: 1m
     input_series:

@@ -144,7 +144,7 @@ def test_invalid_release(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("status", "kind", "words"),
     [
-        (403, UsageError, "not allowed to scale lab-trainer .*docs/operate/load-tests.md"),
+        (403, UsageError, "not allowed to scale lab-trainer .*flobc docs load-tests"),
         (422, UsageError, "refused to scale"),
         (409, TransientError, "could not scale lab-trainer .*; try again later"),
         (503, TransientError, "could not scale"),
