@@ -18,14 +18,19 @@ from tools.setup import READY, ROOT, Installer, StepError, run_step
 FLOWER_LOCK = "requirements/flower.txt"
 
 
-def build(directory: Path) -> None:
-    """Create the environment in `directory`. Raises StepError if a command fails."""
-    python = str(directory / "bin" / "python")
-    run_step("making the virtual environment", sys.executable, "-m", "venv", str(directory))
+def share_packages(python: str) -> None:
+    """Let the environment of `python` import the packages that it lacks from the one that runs this script."""
     ask = [python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))"]
     packages = Path(subprocess.run(ask, capture_output=True, text=True, check=True).stdout.strip())
     # Python appends the shared folder to its search path, so the new environment's own versions come first.
     (packages / "shared.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
+
+
+def build(directory: Path) -> None:
+    """Create the environment in `directory`. Raises StepError if a command fails."""
+    python = str(directory / "bin" / "python")
+    run_step("making the virtual environment", sys.executable, "-m", "venv", str(directory))
+    share_packages(python)
     Installer(python).install("installing flwr", "--require-hashes", "-r", FLOWER_LOCK)
     run_step("checking that everything imports", python, "-c", "import flwr, flobc, pytest, torch")
     (directory / READY).touch()

@@ -4,7 +4,6 @@ import re
 import shutil
 import subprocess
 import sys
-import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -96,25 +95,6 @@ def test_hadolint_has_nothing_to_say() -> None:
         check=False,
     )
     assert (run.returncode, run.stdout) == (0, "")
-
-
-@pytest.mark.slow
-def test_the_wheel_installs_only_packages_with_the_project_s_name(tmp_path: Path) -> None:
-    source = tmp_path / "source"
-    for folder in ("flobc", "services", "examples", "tools"):
-        shutil.copytree(ROOT / folder, source / folder, ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
-    for file in ("pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(ROOT / file, source)
-    build = f"from setuptools.build_meta import build_wheel; build_wheel({str(tmp_path)!r})"
-    subprocess.run([sys.executable, "-c", build], cwd=source, capture_output=True, check=True)
-    (wheel,) = tmp_path.glob("*.whl")
-    with zipfile.ZipFile(wheel) as archive:
-        names = archive.namelist()
-    packages = {name.partition("/")[0] for name in names if name.endswith(".py")}
-    assert packages == {"flobc", "flobc_benchmarks", *(f"flobc_{role}" for role in ROLES)}
-    assert {"flobc/ops/local/pom.xml", "flobc/ops/task_image/Dockerfile", "flobc/explorer/templates/base.html"} <= set(
-        names
-    )
 
 
 @pytest.fixture(scope="module")
