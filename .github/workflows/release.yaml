@@ -4,6 +4,8 @@ on:
   push:
     tags: ["v[0-9]+.[0-9]+.[0-9]+*"]
 permissions: {}
+defaults:
+  run: {shell: bash} # with pipefail, so that a pipe does not hide a failure
 env:
   REGISTRY: ${{ vars.REGISTRY }} # a variable of the repository: the host of its container registry
 
@@ -22,6 +24,9 @@ jobs:
         run: python tools/release.py describe "$GITHUB_REF_NAME" "${REGISTRY:?set this variable of the repository}/$GITHUB_REPOSITORY_OWNER" >> "$GITHUB_OUTPUT"
       - run: make check
       - run: make test ARGS="tests/unit tests/property"
+      - run: make test-base ARGS="--out dist"
+      - uses: actions/upload-artifact@v4
+        with: {name: dist, path: dist, if-no-files-found: error}
 
   images:
     needs: check
@@ -104,8 +109,6 @@ jobs:
     environment: pypi
     permissions: {contents: read, id-token: write}
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
-      - run: pipx run build
+      - uses: actions/download-artifact@v5 # the files that make test-base has tested
+        with: {name: dist, path: dist}
       - uses: pypa/gh-action-pypi-publish@release/v1
