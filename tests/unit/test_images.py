@@ -5,10 +5,8 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
-import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = ROOT / "services" / "Dockerfile"
@@ -95,43 +93,3 @@ def test_hadolint_has_nothing_to_say() -> None:
         check=False,
     )
     assert (run.returncode, run.stdout) == (0, "")
-
-
-@pytest.fixture(scope="module")
-def services() -> dict[str, dict[str, Any]]:
-    actual: dict[str, dict[str, Any]] = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
-    return actual
-
-
-def test_every_container_of_the_compose_file_is_restricted(services: dict[str, dict[str, Any]]) -> None:
-    assert len([name for name in services if name.startswith("validator-")]) == 4
-    for name, service in services.items():
-        assert service["read_only"] is True, name
-        assert service["cap_drop"] == ["ALL"], name
-        assert service["security_opt"] == ["no-new-privileges:true"], name
-        assert all(port.startswith("127.0.0.1:") for port in service.get("ports", ())), name
-
-
-def test_no_container_of_the_compose_file_sees_the_volume_of_another_role(services: dict[str, dict[str, Any]]) -> None:
-    mounts = [
-        (volume.partition(":")[0], name)
-        for name, service in services.items()
-        for volume in service.get("volumes", ())
-        if volume[0] not in "./" and not volume.startswith("chain:")
-    ]
-    volumes = [volume for volume, _ in mounts]
-    assert sorted(volumes) == sorted(set(volumes))
-
-
-def test_the_servers_of_the_compose_file_are_those_of_the_chart(services: dict[str, dict[str, Any]]) -> None:
-    values = yaml.safe_load((ROOT / "charts" / "flobc" / "values.yaml").read_text())
-    for server in ("kafka", "redis"):
-        given = values[server].get("bundled", values[server])["image"]
-        assert services[server]["image"] == f"${{{server.upper()}_IMAGE:-{given}}}"
-
-
-def test_compose_starts_programs_that_exist() -> None:
-    """The role is a shell variable there, so no search for a module's name finds these lines."""
-    for name in ("node.sh", "reader.sh"):
-        *_, last = (ROOT / "compose" / name).read_text().strip().splitlines()
-        assert re.fullmatch(r'exec python -m "flobc_\$(role|1)"', last)

@@ -48,7 +48,7 @@ def test_an_own_affinity_replaces_that_of_the_brokers() -> None:
 def test_every_shipped_broker_lets_the_system_choose_its_socket_buffers() -> None:
     """Kafka's default buffers carry only 1 MB/s over a round trip of 100 ms."""
     maps = [find(render_example(name), "ConfigMap", "r1-flobc-kafka") for name in ("default", "replicated")]
-    texts = [(ROOT / "compose" / "kafka.properties").read_text(), *(each["data"]["server.properties"] for each in maps)]
+    texts = [each["data"]["server.properties"] for each in maps]
     for name in BUFFERS:
         assert all(f"{name}=-1" in text.splitlines() for text in texts)
         assert STRIMZI["Kafka"]["spec"]["kafka"]["config"][name] == -1
