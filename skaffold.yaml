@@ -60,7 +60,10 @@ profiles:
         value: &sync
           manual:
             - {src: "flobc/**/*.py", dest: /app}
-            - {src: "services/**/*.py", dest: /app}
+            - {src: "services/ledger/**/*.py", strip: services/ledger/, dest: /app}
+            - {src: "services/validator/**/*.py", strip: services/validator/, dest: /app}
+            - {src: "services/trainer/**/*.py", strip: services/trainer/, dest: /app}
+            - {src: "services/explorer/**/*.py", strip: services/explorer/, dest: /app}
           hooks:
             after:
               - container: {command: [sh, -c, kill 1]}
