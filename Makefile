@@ -103,7 +103,7 @@ docs: $(READY) ## what docs show of the code: diagrams and tables
 site: $(READY) ## the documentation as a web site, in build/site
 	@$(BIN)/python -m tools.site
 
-charts: $(READY) ## what is made from charts/: its descriptions, golden renders, k8s/rendered
+charts: $(READY) ## what is made from charts/: its descriptions and k8s/rendered
 	@$(BIN)/python -m tools.charts
 
 dashboards: $(READY) ## Grafana's boards, made by tools/dashboards

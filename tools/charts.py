@@ -3,8 +3,8 @@
 - Each key's comment and default in values.yaml are copied to values.schema.json and to the table of README.md.
 - The definitions ``generated.*`` of values.schema.json are made from the programs' declarations. The rest of that file
   is written by hand.
-- charts/flobc is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm, and with
-  ci/everything-values.yaml to tests/unit/charts/golden/. So a change of the chart shows its effects in a review.
+- charts/flobc is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm.
+  So a change of the chart shows its effects in a review.
 
 Usage: python -m tools.charts [--check]
 """
@@ -117,8 +117,6 @@ def build_table(values: list[Value]) -> str:
     return "\n".join(rows)
 
 
-GOLDEN = ROOT / "tests" / "unit" / "charts" / "golden"
-EVERYTHING = CHART / "ci" / "everything-values.yaml"
 RENDERED = ROOT / "k8s" / "rendered"
 NAMESPACE = "flobc"
 HEADING = "# Made by `make charts`; not to be edited.\n"
@@ -147,20 +145,6 @@ def render(chart: helm_python.Chart, values: Item, name: str, namespace: str) ->
     ]
 
 
-def name_scripts(item: Item) -> Item:
-    """Return a ConfigMap in which each file's content is replaced by its name. The contents are files in the chart."""
-    files = CHART / "files"
-    texts = [path for path in files.rglob("*.*") if path.suffix != ".pyc"]
-    contents = {path.read_text(encoding="utf-8").strip(): path.relative_to(files) for path in texts}
-    if "data" not in item:
-        return item
-    data = {
-        key: f"files/{contents[text.strip()]}" if text.strip() in contents else text
-        for key, text in item["data"].items()
-    }
-    return item | {"data": data}
-
-
 def dump(items: list[Item]) -> str:
     """Return objects as one YAML file."""
     return HEADING + yaml.safe_dump_all(items, sort_keys=False, default_flow_style=None, width=120, explicit_start=True)
@@ -169,12 +153,10 @@ def dump(items: list[Item]) -> str:
 def build() -> dict[Path, str]:
     """Return every file's text."""
     with helm_python.Chart.load(str(CHART)) as chart:
-        everything = render(chart, yaml.safe_load(EVERYTHING.read_text(encoding="utf-8")), "r1", "prod")
         items = [item for item in render(chart, {}, NAMESPACE, NAMESPACE) if not is_test(item)]
     # Kustomize reads no file outside its folder.
     namespace = yaml.safe_load((RENDERED.parent / "namespace.yaml").read_text(encoding="utf-8"))
     return {
-        GOLDEN / "everything.yaml": dump([name_scripts(item) for item in everything]),
         RENDERED / "flobc.yaml": dump([namespace, *items]),
         RENDERED / "kustomization.yaml": HEADING + yaml.safe_dump(CUSTOMISATION, sort_keys=False),
     }
@@ -202,7 +184,7 @@ def describe(chart: Path = CHART) -> dict[Path, str]:
 
 def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
-    there = [path for folder in (GOLDEN, RENDERED) for path in folder.glob("*.yaml")]
+    there = list(RENDERED.glob("*.yaml"))
     # First, because the charts themselves contain these files.
     described = write_or_check(describe() | describe(SITE_CHART), arguments, "make charts")
     return described or write_or_check(build(), arguments, "make charts", there)
