@@ -280,7 +280,7 @@ def _build_markdown(
         lines += [f"## {part.part.title or part.part.name}", "", *_build_part(part), ""]
         for owner, title, file in pictures:
             if owner == part.part.name:
-                lines += [f"![{title}]({file}.png)", "", f"[as SVG]({file}.svg)", ""]
+                lines += [f"![{title}]({file}.png)", ""]
     if experiment.notes:
         lines += ["## What to keep in mind", "", *(f"- {note}" for note in experiment.notes), ""]
     lines += _build_failures(summary.failures)
