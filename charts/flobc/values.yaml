@@ -315,7 +315,7 @@ kafka:
   mode: bundled
   # Keep all updates forever, so that `flobc verify --full` can recompute every model. The volume then needs space for all of
   # them. If false, Kafka deletes an update when no block can use it any more. On an existing chain, also change the topic
-  # (UPGRADING.md).
+  # (`flobc docs StoreFillsSoon`).
   keepUpdates: false
   # Brokers (KRaft), each with its own volume.
   bundled:
