@@ -50,7 +50,7 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "genesis | member | reconfigure | scale | build-image | load-test | kafka | trace | "
+            "genesis | member | reconfigure | scale | build-image | load-test | kafka | "
             "backup | restore | rebuild-ledger",
         ),
         LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account"),

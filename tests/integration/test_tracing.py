@@ -11,12 +11,10 @@ from kafka import KafkaProducer
 
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
-from flobc.cli.main import main
-from flobc.ops.local.traces import WrittenSpan, find_update, read_spans, select_update
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block
 from flobc.protocol.quorum import get_quorum
-from tests.support.spans import TRACE, find_orphans, is_connected
+from tests.support.spans import TRACE, WrittenSpan, find_orphans, is_connected, read_spans, select_update
 from tests.support.system import LEDGERS, OPTIONS, VALIDATORS, WholeSystem, whole_system
 from tests.support.topics import read_whole
 
@@ -88,13 +86,13 @@ def test_headers_of_every_size_change_nothing(system: WholeSystem) -> None:
 
 
 def test_one_updates_spans_are_one_trace_from_its_trainer_to_the_ledgers(
-    system: WholeSystem, first_height: int, capsys: pytest.CaptureFixture[str]
+    system: WholeSystem, first_height: int
 ) -> None:
     system.wait_for_blocks(BLOCKS)
     block = find_block(system.root, first_height)
     system.down()  # what was not written yet is written now
     spans = read_spans(system.root)
-    update = find_update(spans, block.accepted[0].update.hex())
+    update = block.accepted[0].update.hex()
     actual = select_update(spans, update)
     (trace,) = {span.trace_id for span in actual if span.attributes.get("update") == update}
 
@@ -112,10 +110,3 @@ def test_one_updates_spans_are_one_trace_from_its_trainer_to_the_ledgers(
     told = [name for name in system.list_names("validator") if trace in read_trace_ids(system, name)]
     assert len(told) >= QUORUM
     assert all(trace in read_trace_ids(system, name) for name in system.list_names("ledger"))
-
-    capsys.readouterr()
-    assert main(["ops", "trace", "--dir", str(system.root), update[:16]]) == 0
-    shown = capsys.readouterr().out
-    print(shown)
-    assert "record" in shown
-    assert trainer in shown

@@ -54,7 +54,6 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
 from flobc.ops.local.redis import start_redis
-from flobc.ops.local.traces import get_traces_file
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
 from flobc.protocol.encoding import encode
@@ -302,7 +301,7 @@ def _build_environment(
             environment["KEY"] = str(root / "nodes" / f"trainer-{KEY_INDEX}" / "key")
             environment["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
     if plan.traces and role != "explorer":
-        environment["TRACES_FILE"] = str(get_traces_file(root, f"{role}-{index}"))
+        environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")
     return {f"FLOBC_{name}": value for name, value in environment.items()}
 
 

@@ -73,7 +73,6 @@ BAD = [
     ("run --task missing.py", "There is no file"),
     ("run --task words.csv", "use --data words.csv"),
     ("run --data file --label a", "expected .csv"),
-    ("ops trace --dir full 3f", "There is no system in"),
     ("run --dir ~nobody-at-all/run", "--dir must be a path, not '~nobody-at-all/run'"),
     ("run --data-dir ~nobody-at-all", "--data-dir must be a path, not '~nobody-at-all'"),
     ("up --dir=", "--dir must be a path"),

@@ -16,7 +16,6 @@ from hypothesis import strategies as st
 from flobc.errors import TransientError
 from flobc.node.schedulers import WallScheduler
 from flobc.node.topic_threads import Outbox
-from flobc.ops.local.traces import select_update
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id, spanning, within
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import Fault, Seal, Timeout, Vote, VoteBatch, encode_record
@@ -27,7 +26,7 @@ from flobc_validator.tracing import TracedLog, ValidatorTraces
 from tests.support.dialogue import build_params, digest
 from tests.support.services import TASK, ServiceSimulation
 from tests.support.settings import make_settings
-from tests.support.spans import TRACE, KeptSpans, find_orphans, is_connected
+from tests.support.spans import TRACE, KeptSpans, find_orphans, is_connected, select_update
 from tests.support.waiting import PATIENCE_S
 
 ROUNDS = 3

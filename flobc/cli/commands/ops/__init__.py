@@ -15,7 +15,6 @@ SECTIONS = {
         LazyCommand("build-image", f"{__name__}.image:build_image", "Build an image with a task's code and packages"),
         LazyCommand("load-test", f"{__name__}.scaling:load_test", "Measure the throughput with more or fewer nodes"),
         LazyCommand("kafka", f"{__name__}.kafka:kafka", "Run one Kafka broker on this machine"),
-        LazyCommand("trace", f"{__name__}.trace:trace", "Show how long each service worked on an update"),
     ),
     "Save and repair": (
         LazyCommand("backup", f"{__name__}.recovery:backup", "Save a stopped system in one file"),
