@@ -22,6 +22,8 @@ from tools.generated import ROOT, write_or_check
 PAGE = ROOT / "docs" / "reference" / "parameters.md"
 HEAD = """# Parameters
 
+Look up the meaning and the default of each parameter here.
+
 `make docs` generates this page from the declarations in the code; do not edit it.
 
 `flobc run`, `up` and `ops genesis` accept these options, and `ops reconfigure propose` those of the chain. Python,

@@ -238,6 +238,8 @@ EXAMPLES = (
 )
 HEAD = """# Sizing
 
+Use this page to plan the disks, memory and bandwidth of each role.
+
 `make docs` generates this page from the formulas in `tools/sizing.py`; do not edit it. Tests compare the formulas with
 real chains and servers.
 

@@ -147,6 +147,8 @@ def measure_row(name: str, seeds: int) -> dict[str, Any]:
 
 PAGE = """# Models that were tried
 
+Look here to see whether a model like yours has been trained on a chain.
+
 Each model below is a tiny configuration of a public package. Three trainers train it on a chain that four validators
 certify, with {seeds} seeds. Beside it stands plain federated averaging: a script of ordinary torch with the same first
 model, shards and number of steps. The last column is the mean of the paired differences with its 95 % interval.
