@@ -2,7 +2,7 @@
 
 A party's statistics describe its training rows: for numbers and dates the count, mean and variance, and for categories
 how often each value occurs. From them follow the same means, deviations and frequent values as from all rows together,
-except that no party reports values that it has fewer than :data:`RAREST` times.
+except that no party reports rare values, sparse columns or dominant outliers (:mod:`~flobc.data.disclosure`).
 """
 
 from __future__ import annotations
@@ -29,13 +29,14 @@ from flobc.data.column_encoding import (
     recognise_kind,
 )
 from flobc.data.csv_tables import Table
+from flobc.data.disclosure import Persons
 from flobc.data.file_comparison import Spread, compare_numbers, compare_values, shorten
 from flobc.data.table_encoding import Label, TableEncoding
 from flobc.errors import DataError
 
 FORMAT = "flobc-statistics-1"
-RAREST = 5
-"""A rarer value of a category could identify a person, so it stays out of the statistics."""
+_DOMINANCE = 0.9
+"""If a few persons cause this share of a variance, it reveals their values. Statistical offices use 0.8 to 0.9."""
 
 
 @dataclass(frozen=True)
@@ -58,27 +59,32 @@ _Party = tuple[_Summary, dict[str, _Summary], list[str]]
 def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, Any]:
     """Return the statistics of a party's training rows as JSON data. ``encoding`` is the party's own."""
     label = encoding.label
+    persons = Persons(training, encoding)
     return {
         "format": FORMAT,
         "rows": len(training),
         **({"split_by": encoding.split_by} if encoding.split_by else {}),
         "classes": list(label.classes),
-        "label": _summarise(Column(label.name, "unused" if label.classes else "number"), training),
-        "columns": [_summarise(column, training) for column in encoding.columns],
+        "label": _summarise(Column(label.name, "unused" if label.classes else "number"), persons),
+        "columns": [_summarise(column, persons) for column in encoding.columns],
     }
 
 
-def _summarise(column: Column, table: Table) -> dict[str, Any]:
+def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
+    table = persons.table
     if column.why == CONSTANT:  # it may differ at other parties
         column = recognise_kind(table, column.name)
     summary: dict[str, Any] = {"name": column.name, "kind": column.kind, "format": column.format, "why": column.why}
     if column.kind == "category":
         counts = Counter(map(normalise, table.columns[column.name]))
-        summary["values"] = {value: count for value, count in sorted(counts.items()) if count >= RAREST}
+        rare = persons.find_rare(map(normalise, table.columns[column.name]))
+        summary["values"] = {value: count for value, count in sorted(counts.items()) if value not in rare}
     elif column.kind in ("number", "date"):
         numbers = read_numbers(column, table)
         known = numbers[~np.isnan(numbers)]
-        if len(known) >= RAREST:
+        cut = persons.winsorise(numbers)[~np.isnan(numbers)]
+        if not np.isnan(cut).all():
+            known = cut if cut.var() < (1 - _DOMINANCE) * known.var() else known
             summary |= {"count": len(known), "mean": float(known.mean()), "variance": float(known.var())}
     return summary
 

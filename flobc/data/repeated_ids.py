@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.data.column_encoding import MISSING, parse_numbers
+from flobc.data.column_encoding import FREE_TEXT, GROUPED, MISSING, Column, normalise, parse_numbers
 from flobc.data.csv_tables import Table
 from flobc.errors import DataError
 from flobc.task_api.task import Indices
@@ -21,6 +21,7 @@ from flobc.task_api.task import Indices
 _PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
 _PERSON_NAME = re.compile(rf"({_PERSON}) ?(id|nr|no|nbr|num|number|code|key|name)?|mrn|pid|uid")
 _ID_NAME = re.compile(r"(.* )?(id|uuid|guid)|id .*")
+_ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|(full |last |sur)?name")
 _FEWEST_PERSONS = 5
 _FEWEST_IDS = 10
 _FEWEST_UNNAMED = 20
@@ -98,10 +99,44 @@ def describe_repeated_ids(
     return warnings
 
 
+def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
+    """Return the column that most likely identifies persons, also if it is dropped; or an empty text.
+
+    Of the columns that are declared or named so, the one with the fewest values is the cautious choice. Of other ids
+    and names that repeat, it is the one with the most, because the rest are rather doctors or wards.
+    """
+    sizes = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
+    named = [column for column, size in sizes.items() if column.why == GROUPED or _names_persons(column.name, size)]
+    if named:
+        return min(named, key=sizes.__getitem__).name
+    likely = [
+        column
+        for column, size in sizes.items()
+        if _FEWEST_IDS <= size < len(table)
+        and all(map(normalise, table.columns[column.name]))
+        and (
+            column.why == FREE_TEXT
+            or _ID_OR_NAME.fullmatch(_split_words(column.name))
+            or _is_repeated_id(table, column.name, labels)
+        )
+    ]
+    return max(likely, key=sizes.__getitem__).name if likely else ""
+
+
+def _names_persons(name: str, different: int) -> bool:
+    """A column such as ``student`` may also hold yes and no, but ``student_id`` cannot."""
+    match = _PERSON_NAME.fullmatch(_split_words(name))
+    return match is not None and (match[0] != match[1] or different >= _FEWEST_PERSONS)
+
+
+def _split_words(name: str) -> str:
+    return " ".join(re.findall(r"[a-z0-9]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+
+
 def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     cells = table.columns[name]
     values = sorted(set(cells))
-    words = " ".join(re.findall(r"[a-z0-9]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+    words = _split_words(name)
     is_person = _PERSON_NAME.fullmatch(words) is not None
     is_named = is_person or _ID_NAME.fullmatch(words) is not None
     fewest = _FEWEST_PERSONS if is_person else _FEWEST_IDS if is_named else _FEWEST_UNNAMED

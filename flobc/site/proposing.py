@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import json
-import logging
 import secrets
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import chdir, contextmanager
+from contextlib import chdir, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from flobc.config.parameters import Given
-from flobc.data.loader import DataOptions, load_own, read_schema
-from flobc.data.task_uri import TaskUri, is_pretrained
+from flobc.data.task_uri import TaskUri
 from flobc.errors import UsageError
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import compute_digest
+from flobc.site.proposal_data import Sample, describe_data, reading_public_examples
 from flobc.studies.federation import Card, FederationVersion
 from flobc.studies.policy import FEWEST_VALIDATORS
 from flobc.studies.proposals import SCHEMA
@@ -25,8 +23,6 @@ from flobc.studies.records import Proposal
 from flobc.tasks.registry import split_flower_name
 from flobc.tasks.task_code import find_task_code
 from flobc.text.did_you_mean import suggest
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -46,14 +42,6 @@ class Terms:
     sizes: Mapping[str, int] = field(default_factory=dict)
 
 
-@dataclass(frozen=True)
-class Sample:
-    """The proposer's own data, from which the task describes its model. ``schema`` is the file of ``--schema``."""
-
-    path: Path | None
-    schema: Path | None = None
-
-
 def build_proposal(
     version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample
 ) -> Proposal:
@@ -68,14 +56,15 @@ def build_proposal(
         raise UsageError(f"--min-sites is {min_sites}, but only {len(invited)} sites are invited; lower it.")
     schema = b""
     if isinstance(task, TaskUri):
-        schema = _find_schema(
-            task, sample, is_private=bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier"))
-        )
+        is_private = bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier"))
+        schema = describe_data(task, sample, is_private=is_private)
         name = str(replace(task, path=terms.dataset, schema=SCHEMA if schema else ""))
         folder = Path.cwd()
     else:
         name, folder = _enter_code(task)
-    with _arrange_data(terms.dataset, sample.path, schema) as data, chdir(folder):
+    has_code = isinstance(task, str) and find_task_code(task) is not None
+    reading = reading_public_examples(sample) if has_code else nullcontext(sample.path)
+    with reading as examples, _arrange_data(terms.dataset, examples, schema) as data, chdir(folder):
         fixed = {
             "task": name,
             "data_dir": data if isinstance(task, TaskUri) else data / terms.dataset,
@@ -129,31 +118,6 @@ def _enter_code(task: str) -> tuple[str, Path]:
     if kind == "flower":
         return f"flower:. {split_flower_name(rest)[1]}".rstrip(), code.folder
     return f"{Path(kind).name}{colon}{rest}", code.folder
-
-
-def _find_schema(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
-    """Return the schema with which all sites encode a table, or no bytes for other data."""
-    if sample.schema is not None:
-        return _format(read_schema(sample.schema).to_json())
-    if sample.path is None:
-        raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
-    if is_private:  # such a schema would reveal the data without noise, so the task asks for another one
-        return b""
-    text = task.text if is_pretrained(task.model) else None
-    options = DataOptions(task.label, group_by=task.group_by, split_by=task.split_by, drop=task.drop, text=text)
-    loaded = load_own(sample.path, options)
-    if loaded.training is None:
-        return b""
-    logger.warning(
-        "All members see the schema, with the categories, means and ranges of the columns in %s. To share other "
-        "figures, give a --schema from flobc data describe or flobc data merge.",
-        sample.path.name,
-    )
-    return _format(loaded.encoding)
-
-
-def _format(encoding: Mapping[str, object]) -> bytes:
-    return json.dumps(encoding, indent=1, ensure_ascii=False).encode() + b"\n"
 
 
 @contextmanager

@@ -24,6 +24,7 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import expand_path, text, whole
 from flobc.data.column_statistics import compute_statistics, merge_statistics
+from flobc.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes
 from flobc.data.download import SOURCES, fetch_data_set
 from flobc.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_table
 from flobc.data.mnist_files import find_image_set
@@ -84,8 +85,14 @@ def describe(
     encoding = read_encoding(loaded.encoding, str(file))
     if out is not None:
         write_json(out, loaded.encoding)
+        console.say(f"{out} has exact figures and rare values; to describe private data to others, use --statistics.")
     if statistics is not None:
         write_json(statistics, compute_statistics(loaded.training, encoding))
+        if rare := list_rare_classes(encoding, Persons(loaded.training, encoding)):
+            warnings.append(
+                f"{statistics} names classes of fewer than {FEWEST_PERSONS} persons ({', '.join(rare)}); merge or "
+                "remove them before you share it."
+            )
     description = {"notes": list(loaded.notes), "warnings": warnings, "schema": loaded.encoding}
     console.answer(description, "\n".join(loaded.notes), build_column_table(encoding))
     for warning in warnings:

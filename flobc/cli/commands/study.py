@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import os
 import sys
 import time
 from pathlib import Path
@@ -47,8 +46,9 @@ from flobc.data.party_files import new_directory, require_new
 from flobc.data.task_uri import TaskUri, is_inside
 from flobc.errors import DataError, UsageError
 from flobc.ports.sites import SiteClient
-from flobc.site.overview import RESULTS, DatasetView, Overview, StudyView
-from flobc.site.proposing import Sample, Terms, build_proposal
+from flobc.site.overview import RESULTS, Overview, StudyView
+from flobc.site.proposal_data import find_sample
+from flobc.site.proposing import Terms, build_proposal
 from flobc.site.requests import Approve, Cancel, Decline
 from flobc.site.study_folder import MODEL
 from flobc.studies.documents import explaining, validate_names, validate_text
@@ -134,12 +134,13 @@ def propose(
     """Propose the study NAME to the sites with its data set. It starts when they have answered.
 
     TASK is your own task, such as task.py. Without it, the study learns from a table or from images, and has no code.
-    The model is described with this site's data set, or with the examples of --data.
+    All members read the proposal. It describes this site's data set, or --data, without what only a few persons have.
+    A TASK, and a data set with a privacy budget, are described only by a public --schema or public --data.
     """
     chosen = _name_task(task, own, terms.dataset)
     with location.open() as client:
         overview = read_running(client)
-        sample = Sample(own.data or _find_own_data(location, overview.datasets.get(terms.dataset)), own.schema)
+        sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
         proposal = build_proposal(overview.federation.newest, terms, chosen, {**given, "rounds": rounds}, sample)
         view = find_study(ask_site(client, proposal), terms.name)
     hint = (
@@ -163,13 +164,6 @@ def _name_task(task: str | None, own: OwnData, dataset: str) -> str | TaskUri:
         if name != "data" and value not in (None, ()):
             raise UsageError(f"--{name.replace('_', '-')} has no effect on the task {task}; leave out one of the two.")
     return task
-
-
-def _find_own_data(location: SiteLocation, dataset: DatasetView | None) -> Path | None:
-    if location.root is None or dataset is None:
-        return None
-    path = location.root / Path(dataset.path).expanduser()
-    return path if os.access(path, os.R_OK) else None
 
 
 @study.command(example="study show relapse --dir south")
