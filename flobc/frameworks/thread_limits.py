@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import secrets
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import numpy as np
-
 from flobc.numerics.thread_pool import run_inline
+from flobc.privacy.default_generators import seed_defaults
+from flobc.privacy.secret_seed import SecretSeed
 
 
 def limit_threads() -> None:
@@ -41,13 +42,9 @@ def prepare_worker() -> None:
 
 
 def renew_default_generators() -> None:
-    """Seed the default generators of numpy and torch from the operating system.
+    """Seed the default generators from the operating system.
 
     A task's module may have seeded them. Two workers would then add the same noise to different updates, and the
     difference of these updates would have no noise.
     """
-    np.random.seed()
-    if "torch" in sys.modules:
-        from flobc.frameworks.pytorch.determinism import seed_from_system  # noqa: PLC0415
-
-        seed_from_system()
+    seed_defaults(SecretSeed(0, secrets.token_bytes(32)))

@@ -16,6 +16,7 @@ import numpy as np
 from flobc.errors import PayloadFault, UsageError
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
 from flobc.numerics.flat_vectors import BaseModel
+from flobc.privacy.default_generators import mixing_seeds, secret_defaults
 from flobc.privacy.dp_sgd import Mechanism, train_privately
 from flobc.privacy.secret_seed import SecretSeed
 from flobc.protocol.consensus.sampling import count_sample
@@ -23,7 +24,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.parameter_fields import PPM as MICRO
-from flobc.task_api.calls import train_many
+from flobc.task_api.calls import has_train_many
 from flobc.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
 from flobc.task_api.model_spec import build_step_coding
 from flobc.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
@@ -136,10 +137,8 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     elif trainings[0].state is not None:
         results, states = map(list, zip(*(_train_with_state(task, base, each) for each in trainings), strict=True))
     else:
-        starts = [each.get_start(base) for each in trainings]
-        shards = [each.shard for each in trainings]
         with requiring_reads(task, trainings[0].settings) as settings:
-            results = train_many(task, starts, shards, settings, [each.build_task_seed() for each in trainings])
+            results = _train_all(task, base, trainings, settings)
     if len(results) != len(trainings):
         raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
     counts = [max(1, result.examples) if has_capability(task, PartitionedTask) else None for result in results]
@@ -151,6 +150,27 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     ]
 
 
+def _train_all(task: Task, base: Vector, trainings: Sequence[Training], settings: TrainSettings) -> list[TrainResult]:
+    if not has_train_many(task):
+        return [_train_one(task, base, each, settings) for each in trainings]
+    starts = [each.get_start(base) for each in trainings]
+    seeds = [each.build_task_seed() for each in trainings]
+    with mixing_seeds(seeds[0]) as seeded:
+        results = task.train_many(starts, [each.shard for each in trainings], settings, seeds)
+    if seeded and len(trainings) > 1:
+        raise UsageError(
+            f"The train_many of {task.name} sets a global seed, so its trainers could get the same noise; give each a "
+            "generator with its own seed, or remove train_many."
+        )
+    return results
+
+
+def _train_one(task: Task, base: Vector, training: Training, settings: TrainSettings) -> TrainResult:
+    seed = training.build_task_seed()
+    with secret_defaults(seed):
+        return task.train(training.get_start(base), training.shard, settings, seed)
+
+
 def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: Training) -> TrainResult:
     rate = training.settings.learning_rate
     vector = train_privately(task, training.get_start(base), training.shard, rate, mechanism, training.secret)
@@ -159,7 +179,7 @@ def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: T
 
 def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:
     seed = training.build_task_seed()
-    with requiring_reads(task, training.settings) as settings:
+    with requiring_reads(task, training.settings) as settings, secret_defaults(seed):
         arguments = (training.get_start(base), training.shard, settings, seed, training.state or b"")
         if training.feedback and has_capability(task, FeedbackTask):
             return task.train_with_feedback(*arguments, feedback=training.feedback)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import TypeGuard
 
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.task_api.capabilities import (
@@ -27,18 +28,21 @@ def is_replaced(kind: type, single: str, many: str) -> bool:
     return hasattr(kind, many) and many not in vars(first)
 
 
+def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
+    """Return whether ``task`` has a ``train_many`` that trains as its ``train`` does."""
+    return has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many")
+
+
 def prefers_many(task: Task, examples: Examples) -> bool:
     """Return whether ``task`` is faster when it trains several models at once than one by one."""
-    if has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many"):
-        return task.prefers_many(examples)
-    return False
+    return has_train_many(task) and task.prefers_many(examples)
 
 
 def train_many(
     task: Task, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
 ) -> list[TrainResult]:
     """Train each vector on its own shard, all at once if the task can do that."""
-    if has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many"):
+    if has_train_many(task):
         return task.train_many(vectors, shards, settings, seeds)
     return [
         task.train(vector, examples, settings, seed)

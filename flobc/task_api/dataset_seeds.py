@@ -5,29 +5,33 @@ from __future__ import annotations
 import hashlib
 import random
 import sys
-import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import numpy as np
 
+from flobc.task_api.seed_calls import GENERATOR_LOCK, observing_seeds
+
 SEED_SPACE = 2**63
 _NUMPY_SEED_SPACE = 2**32
-
-GENERATOR_LOCK = threading.RLock()
-"""A thread holds this lock while it uses the process's default random generators, or those of a dataset."""
 
 
 @contextmanager
 def restoring_defaults() -> Iterator[None]:
     """Context manager: reserve the default generators of the CPU for this thread, and restore them afterwards."""
-    with GENERATOR_LOCK, ExitStack() as stack:
-        stack.callback(random.setstate, random.getstate())
-        stack.callback(np.random.set_state, np.random.get_state(legacy=False))
-        if torch := sys.modules.get("torch"):
-            stack.callback(torch.set_rng_state, torch.get_rng_state())
+    with GENERATOR_LOCK, save_defaults(), observing_seeds(None):
         yield
+
+
+def save_defaults() -> ExitStack:
+    """Return a context manager whose end restores the present states of the CPU's default generators."""
+    stack = ExitStack()
+    stack.callback(random.setstate, random.getstate())
+    stack.callback(np.random.set_state, np.random.get_state(legacy=False))
+    if torch := sys.modules.get("torch"):
+        stack.callback(torch.set_rng_state, torch.get_rng_state())
+    return stack
 
 
 def fix_transforms(owners: Iterable[Any], index: int) -> None:

@@ -22,13 +22,9 @@ from torch.utils.data import DataLoader, Dataset, default_collate
 from flobc.errors import DataError, describe_origin
 from flobc.frameworks.pytorch.batch_cache import BatchCache, copy_batch
 from flobc.frameworks.pytorch.batches import Batch, Inferer
-from flobc.frameworks.pytorch.determinism import (
-    build_generator,
-    own_randomness,
-    seed_defaults,
-    seed_generator,
-)
+from flobc.frameworks.pytorch.determinism import build_generator, own_randomness
 from flobc.frameworks.pytorch.nested_labels import Labels, NestedLabels, list_tensors, map_tensors, unwrap_labels
+from flobc.privacy.default_generators import mixing_seeds, seed_defaults, seed_generator, validate_still_secret
 from flobc.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.task_api.dataset_items import describe_item, read_item
 from flobc.task_api.dataset_seeds import derive_public_seed, seed_own_generators
@@ -277,7 +273,10 @@ class _Reader(Dataset[list[Any] | DataError]):
         indices, seed = self._requests[index]
         try:
             if seed is not None:
-                return [self._collate(self._read(indices, seed), indices)]
+                with mixing_seeds(seed):
+                    batch = self._collate(self._read(indices, seed), indices)
+                validate_still_secret(seed)
+                return [batch]
             items = [self._read([each], each)[0] for each in indices]
             # Whole scans differ in size. Trying to collate them would make MONAI write their pixels to the log.
             if self._joins_sizes or len(set(map(_get_shapes, items))) == 1:

@@ -9,40 +9,36 @@ Most models draw no random numbers, or only in ``torch.nn.Dropout``. They run in
 :class:`SeededDropout` takes its masks from a generator of the current call.
 :func:`~flobc.frameworks.pytorch.model_probe.probe` finds out whether other parts of a model draw random numbers.
 
-A :class:`~flobc.privacy.secret_seed.SecretSeed` fills the whole state of each generator. ``torch.manual_seed``
-on a CPU and ``numpy.random.seed`` use only 32 bits of an integer, and an attacker can try all of them.
-
 The result of a sum depends on how many threads compute it. So a worker pool for training calls :func:`single_threaded`
 in each worker.
 """
 
 from __future__ import annotations
 
+import itertools
 import random
-import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
-from functools import cache
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 from torch.autograd.graph import Node
 from torch.overrides import TorchFunctionMode
 
-from flobc.errors import UsageError
-from flobc.privacy.secret_seed import SecretSeed
-from flobc.task_api.dataset_seeds import GENERATOR_LOCK, SEED_SPACE, set_public_seed
+from flobc.privacy.default_generators import (
+    list_torch_generators,
+    mixing_seeds,
+    seed_defaults,
+    separate_seed,
+    validate_still_secret,
+)
+from flobc.task_api.dataset_seeds import SEED_SPACE
+from flobc.task_api.seed_calls import GENERATOR_LOCK
 
 AnyGenerator = torch.Generator | random.Random | np.random.RandomState | np.random.Generator
-
-_NUMPY_SEED_SPACE = 2**32
-_TWISTER_WORDS = 624
-"""The state of the Mersenne Twister, in words of 32 bits."""
-_SECRET_WORDS = 8
 
 
 def single_threaded() -> None:
@@ -81,12 +77,12 @@ class GeneratorStates:
     def read(cls) -> GeneratorStates:
         """Return the current states. If another thread is drawing random numbers, first wait until it has finished."""
         with GENERATOR_LOCK:
-            states = tuple(generator.get_state() for generator in _list_torch_generators())
+            states = tuple(generator.get_state() for generator in list_torch_generators())
             return cls(states, np.random.get_state(legacy=False), random.getstate())
 
     def write(self) -> None:
         """Restore these states."""
-        for generator, state in zip(_list_torch_generators(), self.torch, strict=False):
+        for generator, state in zip(list_torch_generators(), self.torch, strict=False):
             generator.set_state(state)
         np.random.set_state(self.numpy)
         random.setstate(self.python)
@@ -104,18 +100,12 @@ class GeneratorStates:
         )
 
 
-def _list_torch_generators() -> tuple[torch.Generator, ...]:
-    """Return the CPU's default generator and, once CUDA is in use, the default generators of all GPUs."""
-    if not torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
-        return (torch.default_generator,)
-    return (torch.default_generator, *torch.cuda.default_generators)
-
-
 class RandomStream:
     """One call's sequence of random numbers from the default generators of torch, numpy and Python."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
+        self._blocks = itertools.count()
         self._states: GeneratorStates | None = None
 
     @contextmanager
@@ -123,6 +113,8 @@ class RandomStream:
         """Context manager: let the default generators continue this sequence, and restore them afterwards.
 
         Other threads wait until the block ends. The thread inside the block may call ``drawing`` again.
+
+        **Raises** DataError if the sequence is secret, and the block has made it public.
         """
         with GENERATOR_LOCK:
             before = GeneratorStates.read()
@@ -131,79 +123,13 @@ class RandomStream:
                     seed_defaults(self._seed)
                 else:
                     self._states.write()
-                yield
+                # A forward pass that sets the same seed in each step must not get the same noise in each.
+                with mixing_seeds(separate_seed(self._seed, f"block/{next(self._blocks)}")):
+                    yield
+                validate_still_secret(self._seed)
                 self._states = GeneratorStates.read()
             finally:
                 before.write()
-
-
-def seed_defaults(seed: int) -> None:
-    """Seed the default generators. If other threads may draw, call this only inside :func:`own_randomness`."""
-    for index, generator in enumerate(_list_torch_generators()):
-        seed_generator(generator, separate_seed(seed, f"torch/{index}"))
-    np.random.seed(_convert_for_numpy(separate_seed(seed, "numpy")))
-    random.seed(_widen(separate_seed(seed, "python")))
-
-
-def seed_from_system() -> None:
-    """Seed the default generators of this process with randomness from the operating system."""
-    seed_defaults(SecretSeed(0, secrets.token_bytes(32)))
-
-
-def separate_seed(seed: int, label: str) -> int:
-    """Return an independent seed for ``label`` if ``seed`` is secret. A public seed is returned as it is."""
-    return seed.derive(label) if isinstance(seed, SecretSeed) else seed
-
-
-def seed_generator(generator: AnyGenerator, seed: int) -> None:
-    """Seed a generator of torch, numpy or Python. A secret seed gives it 256 secret bits; on a GPU, 63.
-
-    **Raises** UsageError if the seed is secret and this version of torch stores its state in an unknown form.
-    """
-    if not isinstance(seed, SecretSeed):
-        set_public_seed(generator, seed)
-    elif isinstance(generator, random.Random):
-        generator.seed(_widen(seed))
-    elif isinstance(generator, np.random.RandomState):
-        generator.seed(_convert_for_numpy(seed))
-    elif isinstance(generator, np.random.Generator):
-        generator.bit_generator.state = type(generator.bit_generator)(_widen(seed)).state
-    elif generator.device.type == "cpu":
-        _fill_twister(generator, seed.generate_state(_TWISTER_WORDS))
-    else:
-        generator.manual_seed(seed % SEED_SPACE)
-
-
-def _widen(seed: int) -> int:
-    if isinstance(seed, SecretSeed):
-        return int.from_bytes(seed.generate_state(_SECRET_WORDS).astype("<u4").tobytes(), "little")
-    return seed % SEED_SPACE
-
-
-def _convert_for_numpy(seed: int) -> int | npt.NDArray[np.uint32]:
-    return seed.generate_state(_SECRET_WORDS) if isinstance(seed, SecretSeed) else seed % _NUMPY_SEED_SPACE
-
-
-def _fill_twister(generator: torch.Generator, words: npt.NDArray[np.uint32]) -> None:
-    """Replace all words in the state of a CPU generator. **Shapes**: (624,)."""
-    before, after = _split_twister_state()
-    generator.set_state(
-        torch.frombuffer(bytearray(before + words.astype(np.uint64).tobytes() + after), dtype=torch.uint8)
-    )
-
-
-@cache
-def _split_twister_state() -> tuple[bytes, bytes]:
-    """Return what the state of a new CPU generator has before and after its words."""
-    # torch does not document where the words are. But after a known seed they are the standard ones, so search them.
-    standard = np.random.RandomState(0).get_state(legacy=False)["state"]["key"].astype(np.uint64).tobytes()
-    before, found, after = build_generator(0).get_state().numpy().tobytes().partition(standard)
-    if not found:
-        raise UsageError(
-            f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
-            "could compute a task's noise; install a version of torch from 2.7 to 2.13."
-        )
-    return before, after
 
 
 def own_randomness(seed: int) -> AbstractContextManager[None]:

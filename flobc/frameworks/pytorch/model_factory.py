@@ -27,9 +27,10 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
-from flobc.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness, seed_generator, separate_seed
+from flobc.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness
 from flobc.frameworks.pytorch.keras_models import KerasModule, is_of_keras, wrap_keras
 from flobc.frameworks.pytorch.running_statistics import list_statistics
+from flobc.privacy.default_generators import seed_generator, separate_seed
 from flobc.task_api.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
 
 ModelBuilder = Callable[[], nn.Module]

@@ -65,6 +65,7 @@ from flobc.frameworks.pytorch.per_sample_gradients import PerSampleGradientMixin
 from flobc.frameworks.pytorch.predictions import DECLARE, Predictions, read_predictions
 from flobc.frameworks.pytorch.running_statistics import normalise_by_examples
 from flobc.frameworks.pytorch.training import Keep, LocalTraining, compute_means
+from flobc.privacy.default_generators import mixing_seeds
 from flobc.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.task_api.calls import is_replaced
@@ -296,7 +297,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         dropout_seed = get_public_seed(seed) + _NOISE_STREAM
         noise_seed = seed if isinstance(seed, SecretSeed) else dropout_seed
         draws = traits.draws_training or self.has_own_loop
-        with replica.seeded(noise_seed, draws, dropout_seed=dropout_seed):
+        with replica.seeded(noise_seed, draws, dropout_seed=dropout_seed), mixing_seeds(seed):
             if loop is not None:
                 train_with(loop, replica, batches, settings)
                 return TrainResult(replica.read(), len(examples), math.nan)

@@ -17,8 +17,9 @@ from torch import nn
 
 from examples.numpy_task import task as numpy_task
 from flobc import run
-from flobc.frameworks.pytorch.determinism import own_randomness, seed_generator
+from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.task import TorchTask
+from flobc.privacy.default_generators import seed_generator
 from flobc.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.simulation.task_workers import TaskInProcesses
 from flobc.task_api.task import DataSource, Examples, Task, TrainResult, TrainSettings

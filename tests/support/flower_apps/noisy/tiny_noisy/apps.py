@@ -13,6 +13,7 @@ client, server = ClientApp(), ServerApp()
 @client.train(mods=[LocalDpMod(clipping_norm=1.0, sensitivity=0.1, epsilon=1.0, delta=1e-5)])
 def train(message, context):
     """Add a constant that is far below the noise; the mod cannot clip an update of length 0."""
+    np.random.seed(42)  # as many apps do; the mod then draws its noise from this generator
     (model,) = message.content["arrays"].to_numpy_ndarrays()
     content = {"arrays": ArrayRecord([model + np.float32(1e-6)]), "metrics": MetricRecord({"num-examples": 1})}
     return Message(RecordDict(content), reply_to=message)

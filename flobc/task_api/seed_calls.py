@@ -1,0 +1,103 @@
+"""Observe the calls with which a task's code seeds the default generators of Python, numpy and torch.
+
+None of these libraries has a hook for this. So while any thread observes, their three public functions are wrapped,
+under every name that a module has given them. A wrapper calls the original, and then the observer of its own thread.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextvars import ContextVar
+from functools import lru_cache
+from types import ModuleType
+from typing import Any
+
+GENERATOR_LOCK = threading.RLock()
+"""A thread holds this lock while it uses the process's default random generators, or those of a dataset."""
+SEED_FUNCTIONS = {"random": "seed", "numpy.random": "seed", "torch": "manual_seed"}
+
+Observer = Callable[[str], None]
+"""Gets the library whose generator was just seeded, as a key of :data:`SEED_FUNCTIONS`."""
+
+_observer: ContextVar[Observer | None] = ContextVar("observer", default=None)
+
+
+class SharedContext:
+    """A change of the whole process. The first thread that enters makes it, and the last that leaves undoes it."""
+
+    def __init__(self, change: Callable[[], AbstractContextManager[object]]) -> None:
+        self._change = change
+        self._stack = ExitStack()
+        self._users = 0
+
+    def __enter__(self) -> None:
+        with GENERATOR_LOCK:
+            if not self._users:
+                self._stack.enter_context(self._change())
+            self._users += 1
+
+    def __exit__(self, *_error: object) -> None:
+        with GENERATOR_LOCK:
+            self._users -= 1
+            if not self._users:
+                self._stack.close()
+
+
+@contextmanager
+def observing_seeds(observer: Observer | None) -> Iterator[None]:
+    """Context manager: call ``observer`` after each seed that this thread sets. None suspends an outer observer."""
+    token = _observer.set(observer)
+    try:
+        with nullcontext() if observer is None else _WRAPPING:
+            yield
+    finally:
+        _observer.reset(token)
+
+
+def _wrap(library: str, original: Callable[..., object]) -> Callable[..., object]:
+    def wrapper(*arguments: object, **options: object) -> object:
+        observer = _observer.get()
+        with observing_seeds(None):
+            result = original(*arguments, **options)
+            if observer is not None:
+                observer(library)
+        return result
+
+    # So that pickle finds it, as in DataLoader(worker_init_fn=numpy.random.seed).
+    wrapper.__module__ = library
+    wrapper.__qualname__ = SEED_FUNCTIONS[library]
+    return wrapper
+
+
+@lru_cache(maxsize=1)
+def _find_names(_module_count: int) -> list[tuple[dict[str, Any], str, object, object]]:
+    """Return each module variable that holds a seed function, as namespace, name, function and wrapper."""
+    loaded = {name: getattr(sys.modules[name], each) for name, each in SEED_FUNCTIONS.items() if sys.modules.get(name)}
+    wrappers = {id(function): _wrap(library, function) for library, function in loaded.items()}
+    namespaces = [vars(module) for module in sys.modules.copy().values() if type(module) is ModuleType]
+    return [
+        (namespace, name, value, wrappers[id(value)])
+        for namespace in namespaces
+        for name, value in namespace.copy().items()
+        if id(value) in wrappers
+    ]
+
+
+@contextmanager
+def _wrapping() -> Iterator[None]:
+    names = _find_names(len(sys.modules))
+    for namespace, name, function, wrapper in names:
+        if namespace.get(name) is function:
+            namespace[name] = wrapper
+    try:
+        yield
+    finally:
+        for namespace, name, function, wrapper in names:
+            if namespace.get(name) is wrapper:  # torch's compiler adds a wrapper of its own when it is imported
+                namespace[name] = function
+
+
+_WRAPPING = SharedContext(_wrapping)

@@ -1,0 +1,130 @@
+"""PRIV-14: noise stays secret although a task, or a library that it calls, sets a global seed."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+from random import seed as imported_seed
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+from examples.numpy_task import task as numpy_task
+from flobc import Splits, TorchTask, TrainSettings, UsageError, run
+from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.privacy import default_generators
+from flobc.privacy.secret_seed import SecretSeed
+
+SECRETS = [SecretSeed(0, bytes([number]) * 32) for number in range(2)]
+ONE_STEP = TrainSettings(optimizer="sgd", learning_rate=0.1, batch_size=4, epochs=None, steps=1)
+OPTIONS = {"trainers": 2, "validators": 1, "workers": 1, "rounds": 2}
+
+
+def draw(seed=None):
+    if seed is not None:
+        imported_seed(seed)
+        np.random.seed(seed)
+        torch.manual_seed(seed)
+    return random.random(), np.random.rand(), torch.rand(1, dtype=torch.float64).item()
+
+
+def in_loop(call):
+    def loop(model, batches, settings):
+        model.bias.data[0] += 1e-3
+        call()
+
+    return TorchTask("own", lambda: nn.Linear(2, 3), numpy_task.load, ONE_STEP, train_model=loop)
+
+
+def in_forward(call):
+    class Model(nn.Linear):
+        def forward(self, input):
+            call()
+            return super().forward(input)
+
+    return TorchTask("own", lambda: Model(2, 3), numpy_task.load, ONE_STEP)
+
+
+def in_dataset(call):
+    class Rows(torch.utils.data.Dataset):
+        def __len__(self):
+            return 8
+
+        def __getitem__(self, index):
+            call()
+            return torch.full((2,), index / 8), index % 3
+
+    return TorchTask("own", lambda: nn.Linear(2, 3), lambda _: Splits(Rows(), Rows(), Rows()), ONE_STEP)
+
+
+def in_train(call):
+    class Plain(type(numpy_task)):
+        def train(self, *arguments):
+            call()
+            return super().train(*arguments)
+
+    return Plain()
+
+
+@pytest.mark.parametrize("place", [in_loop, in_forward, in_dataset, in_train])
+def test_each_training_draws_its_own_numbers_after_the_same_seed(place):
+    drawn = set()
+    run(task=place(lambda: drawn.update(draw(42))), **OPTIONS)
+    assert len(drawn - set(draw(42))) == 3 * OPTIONS["trainers"] * OPTIONS["rounds"]
+
+
+def test_a_seed_before_the_run_does_not_reach_a_training_and_is_kept():
+    drawn = []
+    draw(42)
+    run(task=in_train(lambda: drawn.extend(draw())), scoring="none", **OPTIONS)
+    after = draw()
+    draw(42)
+    assert after == draw()
+    assert not set(after) & set(drawn)
+
+
+def test_the_noise_of_differential_privacy_ignores_global_seeds():
+    runs = [run(task=in_dataset(lambda: draw(42)), dp_epsilon=8, scoring="none", **OPTIONS) for _ in range(2)]
+    assert (runs[0].vector != runs[1].vector).any()
+
+
+def test_equal_seeds_repeat_within_a_training_and_public_code_is_unchanged(caplog):
+    default_generators._warn_once.cache_clear()
+    public = draw(1)
+    function = np.random.seed
+    with own_randomness(SECRETS[0]):
+        first = draw(1)
+        assert not set(first) & {*public, *draw(2)}
+        assert draw(1) == first
+        with own_randomness(0):  # as when a model is built
+            assert draw(1) == public
+    assert np.random.seed is function
+    assert "calls numpy.random.seed, random.seed, torch.manual_seed in training" in caplog.text
+
+
+def test_the_initial_seed_of_torch_is_secret():
+    seeds = set()
+    for secret in SECRETS:
+        with own_randomness(secret):
+            seeds.add(torch.initial_seed() % 2**32)
+    assert len(seeds) == 2
+
+
+def seed_in_thread():
+    with ThreadPoolExecutor() as pool:
+        pool.submit(draw, 0).result()
+
+
+@pytest.mark.parametrize(
+    ("place", "replace_state"),
+    [
+        (in_loop, lambda: torch.default_generator.manual_seed(0)),
+        (in_loop, seed_in_thread),
+        (in_loop, lambda: random.setstate(random.Random(0).getstate())),
+        (in_forward, lambda: torch.set_rng_state(torch.Generator().get_state())),
+        (in_dataset, lambda: np.random.set_state(np.random.RandomState(0).get_state())),
+    ],
+)
+def test_invalid_replaced_state(place, replace_state):
+    with pytest.raises(UsageError, match="replaces the secret state"):
+        run(task=place(replace_state), **OPTIONS)
