@@ -21,7 +21,7 @@ import sys, time
 times = [time.process_time()]
 from flobc.cli.main import main, spare_collector
 spare_collector()
-import flobc.cli.commands.run
+import flobc.cli.run_execution
 from flobc.simulation.runner import Recorder, SimulationEngine
 times.append(time.process_time())
 import torch

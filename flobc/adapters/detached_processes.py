@@ -13,8 +13,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
-import psutil
-
 from flobc.errors import FlobcError, UsageError
 
 _POLL_S = 0.05
@@ -111,6 +109,8 @@ class DetachedProcess:
     def _measure_cpu_s(self) -> float:
         """Return the CPU seconds of the process and its running children so far, or 0 if it has ended."""
         pid = self.pid
+        import psutil  # noqa: PLC0415 - every reader of a chain loads this module
+
         total_s = 0.0
         if pid is not None:
             with contextlib.suppress(psutil.Error):

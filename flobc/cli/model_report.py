@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flobc.chain.verification import describe_span
-from flobc.model_export.proof import ModelReport
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.params import PICO
-from flobc.studies.proof import StartedStudy
 from flobc.text.formatting import show_count
+
+if TYPE_CHECKING:
+    from flobc.model_export.proof import ModelReport
+    from flobc.studies.proof import StartedStudy
 
 _LISTED = 12
 """Longer lists are cut, so that the answer fits on a screen. With --json, they are complete."""

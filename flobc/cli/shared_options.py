@@ -20,6 +20,8 @@ ADDRESSES = text("addresses, HOST:PORT,HOST:PORT", metavar="ADDRESSES")
 HEIGHT = whole(1, metavar="H")
 KEY = text("a public key of 64 hex digits or a file that holds one", metavar="KEY")
 NAME = text("a name", metavar="NAME")
+DEFAULT_PORT = 8080
+"""The port of the explorer's pages."""
 PORT = whole(0, 65_535, "PORT")
 SECONDS = replace(number(above=True), metavar="SECONDS")
 WORKERS = whole(0, 1_024)

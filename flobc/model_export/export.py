@@ -24,13 +24,10 @@ from flobc.data.site_results import measure_all
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, UsageError
 from flobc.model_export.card import NO_TEST_SET, build_card
+from flobc.model_export.folder import BLOCKS, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
     ABSENT,
-    BLOCKS,
     CONVERTED,
-    GENESIS,
-    MANIFEST,
-    VECTOR,
     describe_model,
     hash_files,
     write_blocks,

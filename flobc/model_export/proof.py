@@ -23,6 +23,7 @@ from flobc.chain.run_directory import load_genesis_file, require_usable
 from flobc.chain.verification import require_chain_id
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError
+from flobc.model_export.folder import BLOCKS, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
 from flobc.model_export.tensor_files import WEIGHTS, TensorReport, compare_tensors
 from flobc.privacy.accountant import get_epsilon
@@ -38,10 +39,6 @@ from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Vector, compute_tensor_digest
 from flobc.user_code.importing import REQUIREMENTS
 
-MANIFEST = "flobc.json"
-VECTOR = "flobc.vector"
-BLOCKS = "flobc.blocks"
-GENESIS = "genesis"
 ABSENT = "absent_tensors"
 CONVERTED = "has_converted_tensors"
 """The manifest's key that says that the model's library wrote other tensors than those of the chain."""
@@ -77,11 +74,6 @@ class ModelReport:
     history: History
     uncertified: tuple[str, ...]
     study: StartedStudy | None
-
-
-def is_model_folder(path: Path) -> bool:
-    """Return whether this is the folder of an exported model, even an incomplete one."""
-    return (path / BLOCKS).is_file() or ((path / MANIFEST).is_file() and not (path / "blocks").is_dir())
 
 
 def write_blocks(reader: ChainReader, height: int, path: Path) -> None:

@@ -1,20 +1,20 @@
 """Loops that numba compiles, called *kernels* (``docs/adr/0002-numba.md``).
 
-Kernels check no bounds, so their callers check the arrays with ``checked``.
+Kernels check no bounds, so their callers check the arrays with ``checked``. numba is imported at the first call of a
+kernel, because it takes longer to load than most commands take to run.
 """
 
 from __future__ import annotations
 
+import functools
+import threading
 from collections.abc import Callable
 from typing import Any, TypeAlias, TypeVar, cast
 
-import numba
 import numpy as np
 import numpy.typing as npt
-from numba.extending import intrinsic
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics.kernel_cache import open_kernel_cache
 
 Int32s: TypeAlias = npt.NDArray[np.int32]
 Int64s: TypeAlias = npt.NDArray[np.int64]
@@ -25,43 +25,52 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 Scalar = TypeVar("Scalar", bound=np.generic)
 
 
+_LOCK = threading.Lock()
+_backend: Any = None
+
+
+class Kernel:
+    """A function that numba compiles. Python code and other kernels can call it."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        functools.update_wrapper(self, function)
+        self._function = function
+        self._dispatcher: Any = None
+
+    def load(self) -> Any:
+        """Return numba's dispatcher of the function."""
+        if self._dispatcher is None:
+            with _LOCK:
+                _load_backend()
+                self._dispatcher = self._dispatcher or _backend.build_dispatcher(self._function)
+        return self._dispatcher
+
+    def __call__(self, *arguments: Any, **options: Any) -> Any:
+        """Call the compiled function."""
+        return self.load()(*arguments, **options)
+
+
+@functools.cache
+def _load_backend() -> None:
+    global _backend  # noqa: PLW0603 - a kernel cannot import, and finds modules only in global variables
+    from flobc.numerics import numba_backend  # noqa: PLC0415
+
+    numba_backend.register_wrapper(Kernel)
+    _backend = numba_backend
+
+
 def kernel(function: Function) -> Function:
     """Compile ``function`` at its first call. Other threads run Python code while it computes.
 
     Its result is the same on all processors, down to the last bit, because ``fastmath`` is off.
     """
-    folder = open_kernel_cache()
-    config: Any = numba.config
-    # numba reads this setting when it decorates a function. Other users of numba in this process keep their folder.
-    previous = config.CACHE_DIR
-    config.CACHE_DIR = str(folder or previous)
-    try:
-        return cast(Function, numba.njit(cache=folder is not None, nogil=True, error_model="numpy")(function))
-    finally:
-        config.CACHE_DIR = previous
+    return cast(Function, Kernel(function))
 
 
-def _type_pointer(_context: Any, _address: Any) -> Any:
-    """Tell numba how to turn an address into a pointer, for which it has no function of its own."""
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return builder.inttoptr(arguments[0], context.get_value_type(signature.return_type))
-
-    return numba.types.voidptr(numba.types.int64), generate
-
-
-_to_pointer: Any = intrinsic(_type_pointer)
-
-
-def _type_trailing_zeros(_context: Any, _word: Any) -> Any:
-    def generate(context: Any, builder: Any, _signature: Any, arguments: Any) -> Any:
-        return builder.cttz(arguments[0], context.get_constant(numba.types.boolean, False))
-
-    return numba.types.int64(numba.types.uint64), generate
-
-
-count_trailing_zeros: Any = intrinsic(_type_trailing_zeros)
-"""In a kernel: return the position of the lowest 1 in a uint64, with one instruction of the processor."""
+@kernel
+def count_trailing_zeros(word: np.uint64) -> int:
+    """Return the position of the lowest 1, with one instruction of the processor."""
+    return _backend.count_trailing_zeros(word)  # type: ignore[no-any-return]
 
 
 @kernel
@@ -71,7 +80,7 @@ def array_at(address: int, count: int, dtype: np.dtype[Any] | type[np.generic]) 
     This lets kernels use many separate arrays or bytes, which need not be copied into a matrix. The caller must keep
     them alive (see ``UpdateRows``).
     """
-    return numba.carray(_to_pointer(address), (count,), dtype)  # type: ignore[attr-defined]
+    return _backend.carray(_backend.to_pointer(address), (count,), dtype)  # type: ignore[no-any-return]
 
 
 @kernel

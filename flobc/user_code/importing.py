@@ -10,7 +10,6 @@ from __future__ import annotations
 import ast
 import contextlib
 import hashlib
-import importlib.metadata
 import importlib.util
 import re
 import sys
@@ -19,8 +18,6 @@ from dataclasses import dataclass
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
-
-from packaging.requirements import InvalidRequirement, Requirement
 
 from flobc.errors import PACKAGES, DataError, MissingExtraError, UsageError
 from flobc.extras import explaining_missing_extras
@@ -152,6 +149,10 @@ def list_unmet(requirements: Iterable[str]) -> Iterator[str]:
     >>> list(list_unmet(["numpy>=2", "--no-index", "no-such-package==1.0 --hash=sha256:00"]))
     ['no-such-package==1.0 (not installed)']
     """
+    from importlib import metadata  # noqa: PLC0415 - every command loads this module, and few check requirements
+
+    from packaging.requirements import InvalidRequirement, Requirement  # noqa: PLC0415
+
     for line in requirements:
         try:
             requirement = Requirement(line.partition(" --")[0])
@@ -160,8 +161,8 @@ def list_unmet(requirements: Iterable[str]) -> Iterator[str]:
         if not requirement.specifier or (requirement.marker and not requirement.marker.evaluate()):
             continue
         try:
-            version = importlib.metadata.version(requirement.name)
-        except importlib.metadata.PackageNotFoundError:
+            version = metadata.version(requirement.name)
+        except metadata.PackageNotFoundError:
             version = None
         if version is None or not requirement.specifier.contains(version, prereleases=True):
             yield f"{requirement.name}{requirement.specifier} ({version or 'not'} installed)"

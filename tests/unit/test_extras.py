@@ -49,7 +49,7 @@ def test_the_table_has_every_extra_and_each_of_its_packages() -> None:
 def test_the_base_reads_and_verifies_a_chain(tmp_path: Path) -> None:
     build_chain(tmp_path / "chain")
     program = """
-import flobc, flobc.cli.commands.run
+import flobc, flobc.cli.run_execution
 from flobc import Examples, Splits, Task, TrainSettings
 from flobc.cli.main import main
 for line in ("--help", "status chain", "chain export chain --readable --out a.flobc.zip", "verify --full a.flobc.zip"):

@@ -9,13 +9,11 @@ from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
-from flobc.cli.shared_options import PORT, genesis_option
+from flobc.cli.shared_options import DEFAULT_PORT, PORT, genesis_option
 from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
 from flobc.studies.chain_study import read_annotations
-
-DEFAULT_PORT = 8080
 
 
 @command(example="explorer ledger-0:7100 --genesis chain")

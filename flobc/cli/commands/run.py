@@ -1,54 +1,14 @@
-"""``flobc run``: start a new run or resume a stopped one, and print its summary."""
+"""``flobc run`` and its options."""
 
 from __future__ import annotations
 
-import shutil
-import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from flobc.analysis.problem_notices import list_sentences
-from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
-from flobc.analysis.site_table import build_site_table, save_site_table
-from flobc.attacks.registry import build_attacks
-from flobc.chain.best_model import describe_best
-from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.privacy_budget import compute_spending, describe_spending
-from flobc.chain.readers import open_chain
-from flobc.chain.run_directory import (
-    find_holder,
-    is_run_directory,
-    load_genesis,
-    load_height,
-    load_settings,
-    validate_room,
-    validate_unused,
-)
-from flobc.chain.summary import TrainerTotals
-from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.click_extensions import argument, command, flag, option
-from flobc.cli.commands.explorer import DEFAULT_PORT
 from flobc.cli.output import (
     Console,
-    describe_test,
-    print_table,
-    replace_infinite,
-    show_share,
-    show_steps,
 )
-from flobc.cli.progress import (
-    TRAINER_TITLES,
-    answer_end,
-    build_progress,
-    describe_opening,
-    describe_trainer,
-    list_values,
-)
-from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
 from flobc.cli.run_options import (
     NOT_FOR_RUNS,
     RUN_PARAMETERS,
@@ -57,23 +17,9 @@ from flobc.cli.run_options import (
     own_data_options,
     parameter_options,
 )
-from flobc.cli.shared_options import DIR, PORT
+from flobc.cli.shared_options import DEFAULT_PORT, DIR, PORT
 from flobc.config.parameters import Given
-from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import text
-from flobc.errors import DataError, UsageError
-from flobc.extras import require_extras
-from flobc.host.process_memory import keep_freed_memory, release_freed_memory
-from flobc.preparation.genesis_builder import prepare_chain
-from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
-from flobc.protocol.blocks import Reason, compute_header_digest
-from flobc.simulation.run_result import Row, RunResult
-from flobc.simulation.runner import run_chain
-from flobc.task_api.task import Task
-from flobc.text.formatting import show_count
-
-if TYPE_CHECKING:
-    from flobc.explorer.background_process import BackgroundExplorer
 
 COMMON_OPTIONS = (
     "--task",
@@ -96,21 +42,6 @@ COMMON_OPTIONS = (
 _DIRECTORY = "directory"
 _WEB = "web pages"
 _SITES = "results"
-_MAX_SITES = 50
-
-
-@dataclass(frozen=True)
-class RunPlan:
-    """The run to start or resume.
-
-    ``root``: directory of the run, or None if the directory does not exist yet. ``aside``: whether ``root`` contains
-    another run, which must be renamed first.
-    """
-
-    settings: ResolvedSettings
-    task: Task
-    root: Path | None
-    aside: bool = False
 
 
 @command(
@@ -149,261 +80,13 @@ def run(
 
     TASK is the same as --task TASK, and DATA the same as --data DATA.
     """
+    from flobc.cli import run_execution  # noqa: PLC0415 - loads the whole library, which --help does not need
+
     started_s = time.monotonic()
     given = add_own_data(given, own, what)
     if show_settings:
-        print_settings(given, None if new else directory, console)
+        run_execution.print_settings(given, None if new else directory, console)
         return
-    plan = build_plan(given, directory, anew=new, console=console)
-    with open_run_pages(web, web_port, console) as pages, prepare_directory(plan) as (root, moved):
-        if pages is not None:
-            pages.start(root)
-            console.say(f"Open the run in a browser: {pages.address}")
-        progress, shown = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved))
-        keep_freed_memory()
-        try:
-            with shown:
-                result = run_chain(plan.settings, plan.task, is_named=True, directory=root, observer=progress)
-        except KeyboardInterrupt:
-            console.say(describe_stop(plan.settings, root))
-            raise
-        if result.state.height < plan.settings.rounds:
-            console.say(f"The run ended early, because {describe_patience(plan.settings)}.")
-        check_chain(root, console)
-        alone = train_alone(result, console) if compare_alone else []
-        if result.sites:
-            save_site_table(root, build_site_table(result.state.height, result.sites, alone))
-        if result.masks:
-            save_masks(root, SampleMasks(result.state.height, result.masks))
-            console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
-        print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
-        for sentence in list_warnings(result):
-            console.warn(sentence)
-        release_freed_memory()  # a process with torch needs the most memory while it exits
-
-
-def print_settings(given: Given, root: Path | None, console: Console) -> None:
-    """Print the values with which a run would begin or continue. No code that a directory names is imported."""
-    if root is not None and is_run_directory(root):
-        settings = resolve_stored(given, root)
-    else:
-        settings, task = resolve(given)
-        build_attacks(settings)
-        settings = prepare_chain(settings, task).settings  # the codec follows from the model
-    rows = describe_settings(settings)
-    console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
-
-
-def train_alone(result: RunResult, console: Console) -> list[Row]:
-    """Return the results of each site alone, or warn that the data has no sites."""
-    if result.sites:
-        console.say(f"Training {show_count(len(result.sites), 'site')} alone ...")
-    if not result.sites_alone:
-        console.warn(
-            "--compare-alone has no effect, because the data has no sites; use --partition-by, or a file each."
-        )
-    return result.sites_alone
-
-
-def list_warnings(result: RunResult) -> list[str]:
-    """Return what to try if the run learnt nothing, and otherwise notices about its last rounds and its model."""
-    reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
-    if not reasons or Reason.ACCEPTED in reasons:
-        return [*list_sentences(result.list_notices(), Annotations(result.names)), *result.advice]
-    return [
-        "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
-        "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
-        "use --scoring alone:metric=accuracy."
-    ]
-
-
-def describe_patience(settings: ResolvedSettings) -> str:
-    """Return the reason why a run ends before its last round."""
-    return f"the validators' {settings.monitor} has not improved for {show_count(settings.patience, 'round')}"
-
-
-def print_end(
-    settings: ResolvedSettings, result: RunResult, alone: Sequence[Row], seconds: float, console: Console
-) -> None:
-    """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
-    keys = [identity.public_key for identity in result.prepared.trainers]
-    admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
-    trainers = [(index, trainer, result.attacks.get(index)) for index, trainer in admitted.items()]
-    summary = {
-        "height": result.state.height,
-        "head": compute_header_digest(result.state.head.header).hex(),
-        **describe_test(result.tests[max(result.tests)].values),
-        "best_height": result.best_height,
-        "accuracy_by_height": {str(height): test.accuracy for height, test in result.tests.items()},
-        "history": [{name: replace_infinite(value) for name, value in row.items()} for row in result.history],
-        "sites": [{name: replace_infinite(value) for name, value in row.items()} for row in result.sites],
-        "sites_alone": [{name: replace_infinite(value) for name, value in row.items()} for row in alone],
-        "accepted": sum(len(block.accepted) for block in result.blocks),
-        "rejected": sum(len(block.rejected) for block in result.blocks),
-        "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
-        "notices": result.notices,
-        "advice": result.advice,
-        "triggers": result.triggers,
-        "directory": str(result.directory),
-        **describe_spending(compute_spending(result.state)),
-    }
-    shown = {"privacy": describe_privacy(settings, summary), "directory": result.directory}
-    # While the model still improves, the newest one is the one to take.
-    if result.best is not None and result.best.height + 1 < result.state.height:
-        best = describe_best(result.best, settings.monitor, result.state.height)
-        shown = {"best_model": f"{best}; flobc model export --height best writes it", **shown}
-    answer_end(console, settings, result.state, seconds, summary, **shown)
-    if not console.json:
-        print()
-        print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
-        if result.sites:
-            print()
-            print_sites(result.sites, alone)
-
-
-def print_sites(sites: Sequence[Row], alone: Sequence[Row]) -> None:
-    """Print each site's results on its own test examples. Of many sites, print those with the highest loss."""
-    shown = sites if len(sites) <= _MAX_SITES else sorted(sites, key=lambda site: -site["loss"])[:_MAX_SITES]
-    metrics = [name for name in sites[0] if name not in ("site", "examples")]
-    own = {site["site"]: site | {"site": f"{site['site']} alone"} for site in alone}
-    rows = (
-        (row["site"], str(row["examples"]), *(show_share(replace_infinite(row[name])) for name in metrics))
-        for site in shown
-        for row in filter(None, (site, own.get(site["site"])))
-    )
-    print_table(("site", "test examples", *metrics), rows)
-    if len(shown) < len(sites):
-        print(f"... and {len(sites) - len(shown)} sites with a lower loss; --json shows all")
-
-
-def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:
-    """Return who can read the updates, and whether noise hides single examples in them."""
-    readers = "updates are public"
-    if settings.params.payloads == "encrypted":
-        readers = "keys follow from the seed, so anyone with the files can read updates"
-    if "epsilon" not in summary:
-        return f"{readers}; no differential privacy"
-    return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"
-
-
-def build_plan(given: Given, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
-    """Return the plan for a new run, or for an existing run that is resumed. **Raises** UsageError, DataError."""
-    if root is None:
-        settings, task = resolve(given)
-        return RunPlan(settings, task, None if anew else find_unfinished(settings, task, console))
-    check_run_directory(root)
-    validate_unused(root)
-    exists = is_run_directory(root)
-    settings, task = resolve(given, directory=None if anew else root)
-    if not exists:
-        validate_room(root)
-    elif not anew:
-        check_resumable(root, settings, console)
-    return RunPlan(settings, task, root, aside=exists and anew)
-
-
-def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
-    """Check that a stored run can continue, and say from where. **Raises** VerificationError."""
-    height = load_height(root)
-    if height:
-        check_chain(root, console)  # never continue a damaged chain
-    if height == settings.rounds:
-        console.say(
-            f"The run in {root} is finished at height {height}; extend it with --rounds {height + 10}, "
-            "or start a new run with --new."
-        )
-    else:
-        console.say(f"Resuming at height {height} of {settings.rounds}.")
-
-
-def find_unfinished(fresh: ResolvedSettings, task: Task, console: Console) -> Path | None:
-    """Return the newest run in the default directory, if it is unfinished and has the settings ``fresh``."""
-    runs = list_runs(fresh.task)
-    if not runs:
-        return None
-    root = runs[-1][1]
-    if not is_run_directory(root) or find_holder(root) is not None or load_height(root) >= fresh.rounds:
-        return None
-    try:
-        genesis = load_genesis(root)
-        stored = load_settings(root, genesis.params)
-        is_other = not is_same_run(stored, fresh, task, genesis.model)
-    except DataError as error:
-        console.warn(f"{error} A new run begins.")
-        return None
-    if is_other:
-        return None
-    console.say(f"Resuming the unfinished run in {root}; use --new to start another.")
-    return root
-
-
-@contextmanager
-def prepare_directory(plan: RunPlan) -> Iterator[tuple[Path, Path | None]]:
-    """Yield the run's directory. Also yield the new path of the older run, if that run had to be renamed.
-
-    If the new run fails before it begins, this restores the previous state.
-    """
-    existed = plan.root is not None and plan.root.exists()
-    root = plan.root or claim_run(plan.settings.task)
-    moved = move_aside(root) if plan.aside else None
-    try:
-        yield root, moved
-    except UsageError:
-        if not existed and is_run_directory(root) and not load_height(root):
-            shutil.rmtree(root)  # the command was wrong and no block exists yet, so there is nothing to keep
-        raise
-    finally:
-        if not is_run_directory(root):
-            undo_directory(root, moved, existed=existed)
-
-
-def undo_directory(root: Path, moved: Path | None, *, existed: bool) -> None:
-    """Remove the empty directory of a run that did not begin, and move the previous run back."""
-    if root.is_dir() and (moved or not existed) and not any(root.iterdir()):
-        root.rmdir()
-    if moved and not root.exists():
-        moved.rename(root)
-
-
-def describe_stop(settings: ResolvedSettings, root: Path) -> str:
-    """Return a message that says where a run stopped and how to resume it."""
-    if not is_run_directory(root):
-        return "Stopped before the run began; no files are kept."
-    return f"Stopped at height {load_height(root)} of {settings.rounds}; continue with: flobc run --dir {root}"
-
-
-def check_chain(root: Path, console: Console) -> None:
-    """Verify a run's own chain without recomputing its models. **Raises** VerificationError."""
-    with show_steps("verifying", console) as progress:
-        require_complete(verify_chain(open_chain(root), full=False, progress=progress))
-
-
-@contextmanager
-def open_run_pages(web: bool, web_port: int | None, console: Console) -> Iterator[BackgroundExplorer | None]:
-    """Yield the explorer of a run, whose port is already open. Without ``--web``, yield None.
-
-    After a successful run at a terminal, the pages stay up until Ctrl-C. **Raises** UsageError if the port is taken or
-    the libraries are missing.
-    """
-    if not web:
-        if web_port is not None:
-            raise UsageError("--web-port requires --web; add --web, or leave out --web-port.")
-        yield None
-        return
-    require_extras("explorer")
-    from flobc.explorer.background_process import BackgroundExplorer  # noqa: PLC0415 - loads the whole library
-
-    explorer = BackgroundExplorer(DEFAULT_PORT if web_port is None else web_port)
-    try:
-        yield explorer
-        if is_attended():
-            console.say(f"The run has ended; its pages stay up at {explorer.address} until Ctrl-C.")
-            with suppress(KeyboardInterrupt):
-                explorer.wait()
-    finally:
-        explorer.stop()
-
-
-def is_attended() -> bool:
-    """Return whether the command runs at a terminal. In a script, commands must end by themselves."""
-    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+    plan = run_execution.build_plan(given, directory, anew=new, console=console)
+    with run_execution.open_run_pages(web, web_port, console) as pages:
+        run_execution.execute(plan, pages, compare_alone, started_s, console)

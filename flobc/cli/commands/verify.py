@@ -1,4 +1,7 @@
-"""``flobc verify``: verify a chain from its genesis; with ``--full``, recompute its models."""
+"""``flobc verify``: verify a chain from its genesis; with ``--full``, recompute its models.
+
+The modules of studies load pydantic and X.509, so they are imported only for a study or a model's folder.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flobc.chain.locations import open_segments
+from flobc.chain.model_replay import damage_breaks
 from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
@@ -24,11 +29,12 @@ from flobc.cli.model_report import (
 from flobc.cli.output import Console, Fields, show_steps
 from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
-from flobc.errors import DataError, UsageError, VerificationError
+from flobc.errors import UsageError, VerificationError
 from flobc.host.process_memory import keep_freed_memory
-from flobc.model_export.proof import is_model_folder, verify_model
-from flobc.studies.chain_study import find_study, require_consented
-from flobc.studies.proof import StartedStudy
+from flobc.model_export.folder import is_model_folder
+
+if TYPE_CHECKING:
+    from flobc.studies.proof import StartedStudy
 
 
 @command(example="verify chain --full")
@@ -63,8 +69,9 @@ def verify(
     reader, segments = open_segments([each.text for each in locations], lambda: tls, key_file, secrets)
     with _answering_failure(console):
         require_chain_id(reader.genesis, chain_id)
-        study = _find_study(reader, federation)
-        check = (lambda _: None) if study is None else partial(require_consented, study)
+        with damage_breaks(0, "STUDY-11"):
+            study = _find_study(reader, federation)
+        check = partial(_require_consented, study)
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
             report = verify_segments(segments, full=full, progress=progress, check=check)
@@ -83,15 +90,22 @@ def verify(
 
 
 def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy | None:
-    try:
-        study = find_study(reader, federation)
-    except DataError as error:
-        raise VerificationError(0, "STUDY-11", str(error)) from error
-    if study is None and federation is not None:
-        raise VerificationError(
-            0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
-        )
-    return study
+    if reader.study_proof is None:
+        if federation is not None:
+            raise VerificationError(
+                0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
+            )
+        return None
+    from flobc.studies.chain_study import find_study  # noqa: PLC0415
+
+    return find_study(reader, federation)
+
+
+def _require_consented(study: StartedStudy | None, reader: ChainReader) -> None:
+    if study is not None:
+        from flobc.studies.chain_study import require_consented  # noqa: PLC0415
+
+        require_consented(study, reader)
 
 
 def _ask_for_id(what: str, flag_name: str) -> str:
@@ -99,6 +113,8 @@ def _ask_for_id(what: str, flag_name: str) -> str:
 
 
 def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console) -> None:
+    from flobc.model_export.proof import verify_model  # noqa: PLC0415
+
     with _answering_failure(console):
         report = verify_model(folder, chain_id, federation)
     warnings = list(list_model_warnings(report))

@@ -14,6 +14,7 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.version import __version__
 from tests.support.command_line import list_commands
+from tests.support.small_chain import build_chain
 
 
 def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str]) -> None:
@@ -29,13 +30,24 @@ def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str
     assert "digits\\x1b[2J" in out
 
 
-def test_help_and_version_load_no_library() -> None:
-    code = (
-        "import sys; from flobc.cli.main import main; main(['--help']); main(['--version']);"
-        "print([name for name in ('torch', 'numpy', 'numba', 'sklearn', 'rich', 'nacl') if name in sys.modules])"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.splitlines()[-1] == "[]"
+@pytest.mark.parametrize(
+    ("command", "needed"),
+    [
+        ("--help", set()),
+        ("run --help", {"numpy", "nacl"}),
+        ("verify chain", {"numpy", "nacl", "flobc.chain"}),
+    ],
+)
+def test_a_command_loads_only_what_it_needs(command: str, needed: set[str], tmp_path: Path) -> None:
+    """Imports are most of these commands' time."""
+    costly = {"torch", "sklearn", "numba", "numpy", "pydantic", "rich", "yaml", "grpc", "psutil", "packaging", "nacl"}
+    costly |= {"cryptography.x509", "flobc.chain", "flobc.simulation", "flobc.studies"}
+    if "chain" in command:
+        build_chain(tmp_path / "chain")
+    code = "import sys; from flobc.cli.main import main; assert main() == 0; print(*sys.modules)"
+    arguments = [sys.executable, "-c", code, *command.split()]
+    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert costly & set(done.stdout.splitlines()[-1].split()) <= needed
 
 
 def test_the_help_of_no_command_loads_torch() -> None:

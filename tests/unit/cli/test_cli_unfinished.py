@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.run_directory import save_genesis_and_settings
-from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
+from flobc.cli.run_execution import find_unfinished
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.tasks import get_task
 from tests.support.settings import make_settings

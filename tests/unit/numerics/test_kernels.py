@@ -22,7 +22,7 @@ from flobc.numerics.numba_support import kernel
 def shift(value):
     return value + {CONSTANT}
 
-print(shift(0.0), "loaded" if shift.stats.cache_hits else "compiled", numba.config.CACHE_DIR)
+print(shift(0.0), "loaded" if shift.load().stats.cache_hits else "compiled", numba.config.CACHE_DIR)
 """
 COMPILED = [str(CONSTANT), "compiled"]
 LOADED = [str(CONSTANT), "loaded"]
