@@ -159,7 +159,7 @@ def _train_all(task: Task, base: Vector, trainings: Sequence[Training], settings
         results = task.train_many(starts, [each.shard for each in trainings], settings, seeds)
     if seeded and len(trainings) > 1:
         raise UsageError(
-            f"The train_many of {task.name} sets a global seed, so its trainers could get the same noise; give each a "
+            "The task's train_many sets a global seed, so its trainers could get the same noise; give each a "
             "generator with its own seed, or remove train_many."
         )
     return results

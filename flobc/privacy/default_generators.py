@@ -31,6 +31,7 @@ from flobc.task_api.seed_calls import GENERATOR_LOCK, SEED_FUNCTIONS, SharedCont
 
 logger = logging.getLogger(__name__)
 
+_LIBRARIES = ("random", "numpy.random", "torch")
 _WORD_SPACE = 2**32
 _TWISTER_WORDS = 624
 """The state of the Mersenne Twister, in words of 32 bits."""
@@ -54,7 +55,7 @@ def list_torch_generators() -> tuple[Any, ...]:
 def seed_defaults(seed: int) -> None:
     """Seed the default generators. If other threads may draw, hold the ``GENERATOR_LOCK``."""
     with observing_seeds(None):
-        for library in SEED_FUNCTIONS:
+        for library in _LIBRARIES:
             _seed_library(library, seed)
 
 
@@ -62,6 +63,9 @@ def _seed_library(library: str, seed: int) -> None:
     if library == "torch":
         for index, generator in enumerate(list_torch_generators()):
             seed_generator(generator, separate_seed(seed, f"torch/{index}"))
+    elif library == "torch.cuda":
+        for index, generator in enumerate(list_torch_generators()[1:]):
+            seed_generator(generator, separate_seed(seed, f"cuda/{index}"))
     elif library == "random":
         random.seed(_widen(separate_seed(seed, "python")))
     elif isinstance(seed, SecretSeed):
@@ -127,6 +131,8 @@ def _hash_state(library: str) -> int:
     """Return a number that tells the states of a default generator apart, or of torch its seeds."""
     if library == "torch":
         return int(list_torch_generators()[0].initial_seed())
+    if library == "torch.cuda":
+        return hash(tuple(generator.initial_seed() for generator in list_torch_generators()[1:]))
     if library == "random":
         return hash(random.getstate()[1])
     return hash(tuple(np.random.get_state(legacy=False)["state"]["key"].tolist()))
@@ -147,7 +153,7 @@ def mixing_seeds(seed: int) -> Iterator[set[str]]:
     with observing_seeds(mix if isinstance(seed, SecretSeed) else None):
         yield seeded
     if seeded:
-        _warn_once(", ".join(f"{library}.{SEED_FUNCTIONS[library]}" for library in sorted(seeded)))
+        _warn_once(", ".join(f"{library}.{SEED_FUNCTIONS[library][0]}" for library in sorted(seeded)))
 
 
 @cache
@@ -179,7 +185,7 @@ def validate_still_secret(seed: int) -> None:
     """
     if not isinstance(seed, SecretSeed):
         return
-    for library in SEED_FUNCTIONS:
+    for library in _LIBRARIES:
         state = _hash_state(library)
         if library == "torch":
             is_secret = state // _WORD_SPACE == _SECRET_MARK
@@ -188,8 +194,8 @@ def validate_still_secret(seed: int) -> None:
         if not is_secret:
             raise DataError(
                 f"The task replaces the secret state of the default generator of {library} in training, so others "
-                f"could compute its noise; remove that call, or use {library}.{SEED_FUNCTIONS[library]} in the thread "
-                "that trains."
+                f"could compute its noise; remove that call, or use {library}.{SEED_FUNCTIONS[library][0]} in the "
+                "thread that trains."
             )
     while len(_seeds_by_state) > _REMEMBERED_STATES:
         _seeds_by_state.popitem(last=False)

@@ -1,6 +1,6 @@
 """Observe the calls with which a task's code seeds the default generators of Python, numpy and torch.
 
-None of these libraries has a hook for this. So while any thread observes, their three public functions are wrapped,
+None of these libraries has a hook for this. So while any thread observes, their public functions are wrapped,
 under every name that a module has given them. A wrapper calls the original, and then the observer of its own thread.
 """
 
@@ -17,7 +17,12 @@ from typing import Any
 
 GENERATOR_LOCK = threading.RLock()
 """A thread holds this lock while it uses the process's default random generators, or those of a dataset."""
-SEED_FUNCTIONS = {"random": "seed", "numpy.random": "seed", "torch": "manual_seed"}
+SEED_FUNCTIONS = {
+    "random": ("seed",),
+    "numpy.random": ("seed",),
+    "torch": ("manual_seed",),
+    "torch.cuda": ("manual_seed", "manual_seed_all"),
+}
 
 Observer = Callable[[str], None]
 """Gets the library whose generator was just seeded, as a key of :data:`SEED_FUNCTIONS`."""
@@ -57,7 +62,9 @@ def observing_seeds(observer: Observer | None) -> Iterator[None]:
         _observer.reset(token)
 
 
-def _wrap(library: str, original: Callable[..., object]) -> Callable[..., object]:
+def _wrap(library: str, name: str) -> Callable[..., object]:
+    original = getattr(sys.modules[library], name)
+
     def wrapper(*arguments: object, **options: object) -> object:
         observer = _observer.get()
         with observing_seeds(None):
@@ -68,15 +75,17 @@ def _wrap(library: str, original: Callable[..., object]) -> Callable[..., object
 
     # So that pickle finds it, as in DataLoader(worker_init_fn=numpy.random.seed).
     wrapper.__module__ = library
-    wrapper.__qualname__ = SEED_FUNCTIONS[library]
+    wrapper.__qualname__ = name
     return wrapper
 
 
 @lru_cache(maxsize=1)
 def _find_names(_module_count: int) -> list[tuple[dict[str, Any], str, object, object]]:
     """Return each module variable that holds a seed function, as namespace, name, function and wrapper."""
-    loaded = {name: getattr(sys.modules[name], each) for name, each in SEED_FUNCTIONS.items() if sys.modules.get(name)}
-    wrappers = {id(function): _wrap(library, function) for library, function in loaded.items()}
+    loaded = [
+        (library, name) for library, names in SEED_FUNCTIONS.items() if sys.modules.get(library) for name in names
+    ]
+    wrappers = {id(getattr(sys.modules[library], name)): _wrap(library, name) for library, name in loaded}
     namespaces = [vars(module) for module in sys.modules.copy().values() if type(module) is ModuleType]
     return [
         (namespace, name, value, wrappers[id(value)])

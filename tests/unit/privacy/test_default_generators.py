@@ -110,6 +110,16 @@ def test_the_initial_seed_of_torch_is_secret():
     assert len(seeds) == 2
 
 
+def test_a_seed_for_all_gpus_is_mixed_too(monkeypatch):
+    """transformers sets it last. A second generator of the CPU stands for that of a GPU."""
+    second = torch.Generator()
+    monkeypatch.setattr(default_generators, "list_torch_generators", lambda: (torch.default_generator, second))
+    with default_generators.mixing_seeds(SECRETS[0]):
+        second.manual_seed(42)
+        torch.cuda.manual_seed_all(42)
+    assert second.initial_seed() != 42
+
+
 def seed_in_thread():
     with ThreadPoolExecutor() as pool:
         pool.submit(draw, 0).result()
