@@ -8,8 +8,6 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from flobc.frameworks.pytorch.vmap_training import Perceptron
-
 
 class ChannelsLastConv2d(nn.Conv2d):
     """``torch.nn.Conv2d`` whose output has the channels last in memory.
@@ -92,7 +90,7 @@ def build_mlp(features: int, hidden: tuple[int, ...], classes: int) -> nn.Module
     for wide in hidden:
         layers += [nn.Linear(width, wide), nn.ReLU()]
         width = wide
-    return Perceptron(*layers, nn.Linear(width, classes))
+    return nn.Sequential(*layers, nn.Linear(width, classes))
 
 
 def build_paper_cnn() -> nn.Module:

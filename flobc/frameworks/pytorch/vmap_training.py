@@ -1,8 +1,7 @@
 """Train or score several copies of a torch model in one pass. Each copy has its own weights and examples.
 
 For a small model, function calls take more time than arithmetic. One pass for eight models needs as many calls as a
-pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights. Our perceptrons train
-without it, because ``vmap`` itself would take two thirds of each step.
+pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights.
 
 Some models cannot be computed like this, for instance because they draw random numbers or branch on values. A trial run
 detects these models, and their copies are computed one by one.
@@ -33,7 +32,6 @@ from flobc.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, Tr
 UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
 _TRIAL_TOLERANCE = 1e-3
-_LINEAR = ("weight", "bias")
 
 # For some operations, such as attention, vmap loops over the models and asks for a bug report. Users never called vmap,
 # and the result is right. A context manager would not do here, because all threads share the filters.
@@ -66,7 +64,6 @@ class BatchedModel:
         self._info = info
         self._device = device
         self._input_shape = input_shape
-        self._is_perceptron = _is_perceptron(module, info)
 
     def train_many(
         self,
@@ -145,8 +142,6 @@ class BatchedModel:
 
         **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` and ``tensors`` (M, ...).
         """
-        if self._is_perceptron:
-            return _compute_perceptron_gradients(self._module, weights, features, labels, loss, tensors)
         self._module.train()
         weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
         outputs = vmap(lambda own, batch: functional_call(self._module, own, (batch,)))(weights, features)
@@ -181,56 +176,6 @@ class BatchedModel:
             (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),
         ]
         return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
-
-
-class Perceptron(nn.Sequential):
-    """``Flatten``, ``Linear`` and ``ReLU`` layers without hooks. Stacks of it train without ``vmap``.
-
-    Any other module may have hooks, which that step would skip. torch has no public way to find them.
-    """
-
-
-def _compute_perceptron_gradients(
-    module: nn.Module,
-    weights: Mapping[str, Tensor],
-    features: Tensor,
-    labels: Tensor,
-    loss: Loss,
-    tensors: Mapping[str, Tensor],
-) -> Tensor:
-    """Do the work of ``BatchedModel.compute_gradients`` for a perceptron.
-
-    Autograd stops at the outputs of the linear layers, from which the gradients of the weights follow by one product.
-    It would return these transposed, and copying them would take half as long as computing them.
-    """
-    inputs: dict[str, Tensor] = {}
-    outputs: list[Tensor] = []
-    for name, layer in module.named_children():
-        if isinstance(layer, nn.Linear):
-            inputs[name] = features.flatten(1, -2)  # (M, rows, inputs)
-            products = torch.bmm(inputs[name], weights[f"{name}.weight"].mT)
-            outputs.append(products.add_(weights[f"{name}.bias"].unsqueeze(1)).requires_grad_())
-            features = products if features.dim() == 3 else products.view(*features.shape[:-1], -1)
-        elif isinstance(layer, nn.Flatten):
-            features = layer(features.flatten(0, 1)).unflatten(0, features.shape[:2])
-        else:
-            features = layer(features)
-    losses = compute_stack_losses(loss, features, labels)
-    gradients = torch.autograd.grad(losses.sum(), outputs)
-    for (name, rows), gradient in zip(inputs.items(), gradients, strict=True):
-        tensors[f"{name}.weight"].copy_(torch.bmm(gradient.mT, rows.detach()))
-        torch.sum(gradient, 1, out=tensors[f"{name}.bias"])
-    return losses.detach()
-
-
-def _is_perceptron(module: nn.Module, info: ModelInfo) -> bool:
-    """Return whether a module is a ``Perceptron``, and all its weights are trained."""
-    if type(module) is not Perceptron:  # a subclass may have another ``forward``
-        return False
-    names = [
-        f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR
-    ]
-    return names == [tensor.name for tensor, _, _ in info.layout]  # none is missing, frozen or tied
 
 
 def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:

@@ -13,7 +13,6 @@ from torch import Tensor, nn
 
 from examples.numpy_task import task as numpy_task
 from flobc.errors import DataError, UsageError
-from flobc.frameworks.pytorch import vmap_training
 from flobc.frameworks.pytorch.determinism import single_threaded
 from flobc.frameworks.pytorch.task import Objective, TorchTask
 from flobc.task_api.calls import evaluate_many, prefers_many, train_many
@@ -132,14 +131,6 @@ def test_many_at_once_are_trained_as_one_by_one(name: str) -> None:
     assert all(np.array_equal(one, other) for one, other in zip(vectors, before, strict=True))
     again = train_many(task, vectors, shards, how, [4, 3, 2, 1])
     assert [result.vector.tobytes() for result in again] == [result.vector.tobytes() for result in actual]
-
-
-def test_a_shipped_perceptron_trains_without_vmap(monkeypatch: pytest.MonkeyPatch) -> None:
-    task = TASKS["mlp"]
-    shards = [build_shard(16, seed) for seed in range(2)]
-    assert prefers_many(task, shards[0])
-    monkeypatch.setattr(vmap_training, "functional_call", lambda *_, **__: pytest.fail("vmap called the module"))
-    train_many(task, draw_vectors(task, 2), shards, TrainSettings(), [1, 2])
 
 
 def test_a_perceptrons_hook_counts_although_it_changes_nothing_at_first() -> None:
