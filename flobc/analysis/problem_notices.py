@@ -71,6 +71,27 @@ _PLAN_ADVICE = {
     "stopped": "Start it again, or remove it with flobc ops reconfigure.",
 }
 """Advice to change the chain, by cause. A study gets none, because its sites consented to fixed settings."""
+_ADVICE = {
+    "harm": "Check the labels and preprocessing of {}, whose updates are left out as harmful.",
+    "fault": "Check the release and the task of {}, whose updates are faulty.",
+    "duplicate": "Check the data of {}, whose updates are copies of others.",
+    "too_long": "Check the scale of the data of {}, whose updates are left out as too long.",
+    "rule": "Check the data of {}, whose updates the aggregation rule leaves out.",
+    "clipped": "Check the scale of the data of {}, whose updates are shortened.",
+    "stale": "Find a faster machine for {}, whose updates arrive late.",
+    "reweighted": "Check the data of {}, whose updates differ from the majority.",
+    "equal": "Check that equal weights are fair to {}, with far more examples than others.",
+    "claim": "Check the number of examples of {}, which counts only in part.",
+    "trust": "Check the data of {}, whose updates get little weight.",
+    "regression": "Stop the training or lower its learning rate, because full steps make the model worse.",
+    "dispute": "Check the validation data of {}, whose scores differ from the others'.",
+    "stopped": "Start {} again, because the training continues without their data.",
+    "failed": "Read the log of {}, whose training failed.",
+    "budget_spent": "Expect no more updates from {}, whose privacy budget is spent.",
+    "deadline": "Check the machine and the connection of {}, whose updates missed a deadline.",
+    "unknown": "Check the machine and the connection of {}, whose updates do not arrive.",
+}
+"""What to do about each cause, in one sentence that fits one party or several."""
 
 
 @dataclass(frozen=True)
@@ -106,16 +127,44 @@ class Notice:
     sentences: str
     trainers: tuple[bytes, ...] = ()
 
-    def describe(self, annotations: Annotations) -> str:
-        """Return the text for people. A party without a name is named by its role and key."""
+    def list_names(self, annotations: Annotations) -> list[str]:
+        """Return the parties' names. A party without a name is named by its role and key."""
         role = "validator" if self.kind == "validators_differ" else "trainer"
-        parties = ", ".join(annotations.names.get(key, f"{role} {short_id(key)}") for key in self.parties)
-        trainers = sorted(map(annotations.get_name, self.trainers))
-        more = f" and {len(trainers) - MAX_SHOWN} more" if len(trainers) > MAX_SHOWN else ""
-        text = self.sentences.format(parties, ", ".join(trainers[:MAX_SHOWN]) + more)
+        return [annotations.names.get(key, f"{role} {short_id(key)}") for key in self.parties]
+
+    def describe(self, annotations: Annotations) -> str:
+        """Return the text for people, with the evidence."""
+        trainers = _join_names(map(annotations.get_name, self.trainers))
+        text = self.sentences.format(", ".join(self.list_names(annotations)), trainers)
         return (
             f"{text} {_PLAN_ADVICE[self.cause]}" if annotations.study is None and self.cause in _PLAN_ADVICE else text
         )
+
+
+def _join_names(names: Iterable[str]) -> str:
+    listed = sorted(names)
+    if len(listed) > MAX_SHOWN:
+        listed[MAX_SHOWN:] = [f"{len(listed) - MAX_SHOWN} more"]
+    return " and ".join(filter(None, (", ".join(listed[:-1]), *listed[-1:])))
+
+
+@dataclass(frozen=True)
+class Advice:
+    """One ``sentence`` that says what to do about all notices with a ``cause``. Their texts are the ``evidence``."""
+
+    cause: str
+    sentence: str
+    evidence: Sequence[str]
+
+
+def list_advice(notices: Sequence[Notice], annotations: Annotations) -> list[Advice]:
+    """Return what to do about each cause of these notices."""
+    advice = []
+    for cause in dict.fromkeys(notice.cause for notice in notices):
+        group = [notice for notice in notices if notice.cause == cause]
+        names = _join_names(name for notice in group for name in notice.list_names(annotations))
+        advice.append(Advice(cause, _ADVICE[cause].format(names), list_sentences(group, annotations)))
+    return advice
 
 
 def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:

@@ -168,6 +168,7 @@ def build_site(explorer: Explorer) -> Site:
 
     routes: list[Route | Mount] = [
         Route("/", pages.overview),
+        Route("/health", pages.health),
         Route("/blocks", pages.blocks),
         Route("/blocks.csv", training.blocks_csv),
         Route("/updates.csv", training.updates_csv),

@@ -120,12 +120,16 @@ class Pages:
         self._genesis = encode(explorer.reader.genesis)
 
     async def overview(self, _: Request) -> Response:
-        """Height, charts, health and the newest blocks and updates."""
+        """The learning curve, the shares, a line of health, and the newest blocks and updates."""
         explorer = self._explorer
         core = explorer.follower.core
         trainers = explorer.reader.genesis.trainers if core is None else core.trainers
         influence = describe_influence(explorer.configuration.params, trainers)
         return self._answer("overview.html", live=explorer.render_live(), influence=influence)
+
+    async def health(self, _: Request) -> Response:
+        """The evidence behind the overview's line of health and its notices."""
+        return self._answer("health.html", **self._explorer.describe_health())
 
     async def blocks(self, request: Request) -> Response:
         """All blocks, in pages."""
@@ -250,7 +254,7 @@ class Pages:
             trust=newest,
             **self._describe_standings([] if newest is None else [newest]),
             counts=counts,
-            notices=self._explorer.list_notices([key]),
+            notices=self._explorer.list_advice([key]),
             page=self._queries.list_updates(key, read_start(request, "before")),
             epsilon=await run_in_threadpool(self._find_epsilon, key),
             trust_chart=draw_chart(
@@ -310,7 +314,7 @@ class Pages:
         forgetting = (0, 0) if core is None else count_forgetting(core)
         rows = [(key, self._queries.read_work(key)) for key in keys]
         return self._answer(
-            "validators.html", rows=rows, forgetting=forgetting, notices=self._explorer.list_notices(keys)
+            "validators.html", rows=rows, forgetting=forgetting, notices=self._explorer.list_advice(keys)
         )
 
     async def validator(self, request: Request) -> Response:
@@ -325,7 +329,7 @@ class Pages:
             "validator.html",
             key=key,
             work=self._queries.read_work(key),
-            notices=self._explorer.list_notices([key]),
+            notices=self._explorer.list_advice([key]),
             page=self._queries.list_work(key, read_start(request, "before")),
             chart=draw_chart("Distance from the median score", "share of the loss", [Series("mean of a block", curve)]),
         )

@@ -170,6 +170,17 @@ class Queries:
             "SELECT height, weight, score FROM points JOIN updates USING (height) WHERE trainer = ?", trainer
         )
 
+    def read_shares(self, trainers: Sequence[bytes], heights: range) -> dict[bytes, dict[int, float]]:
+        """Return each trainer's part of all weight, from 0 to 1, at those of ``heights`` at which it has an update."""
+        shares: dict[bytes, dict[int, float]] = {trainer: {} for trainer in trainers}
+        within = f"height IN ({', '.join('?' * len(heights))})"
+        sql = f"SELECT height, TOTAL(weight) FROM updates WHERE {within} {{}} GROUP BY height"
+        totals = {row[0]: row[1] for row in self._index.select(sql.format(""), *heights)}
+        for trainer in trainers:
+            for height, weight in self._index.select(sql.format("AND trainer = ?"), *heights, trainer):
+                shares[trainer][height] = weight / (totals.get(height) or 1)
+        return shares
+
     def read_curve(self) -> Sequence[Row]:
         """Return the blocks' loss, metric and counts by height, with at most ``MAX_POINTS`` points."""
         return self._select_thinned(

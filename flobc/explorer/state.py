@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import threading
 import time
 from collections.abc import Collection, Sequence
@@ -13,7 +14,7 @@ from typing import Any, Literal, NamedTuple
 from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
-from flobc.analysis.problem_notices import list_sentences
+from flobc.analysis.problem_notices import Advice, Notice, list_advice
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, StudyMember
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
@@ -23,7 +24,7 @@ from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexe
 from flobc.explorer.queries import Queries
 from flobc.explorer.sqlite_index import Index, Row
 from flobc.explorer.standings import MemberStanding, describe_member
-from flobc.explorer.svg_charts import Point, Series, build_environment, draw_chart
+from flobc.explorer.svg_charts import HEIGHT, TALL_HEIGHT, Point, Series, build_environment, draw_chart
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
@@ -119,6 +120,9 @@ class Verification:
 KEPT_BLOCKS = 32
 KEPT_S = 5.0
 """Size of the cache for blocks with bodies, and how long an entry is valid."""
+SHARE_ROWS = 12
+SHARE_COLUMNS = 50
+"""So many trainers and rounds fit beside the learning curve, and on a phone."""
 LATEST = 8
 MAX_DRAWN = 400
 """A curve of test results has about this many points."""
@@ -259,54 +263,81 @@ class Explorer:
             for name in self.curves
         }
 
-    def draw_learning(self) -> dict[str, Any]:
-        """Return the charts of ``curves``, and those of the task's other metrics."""
+    def draw_learning(self, height: int = HEIGHT) -> list[Markup]:
+        """Return the charts of the chain's metric, of the task's other metrics and of the loss, in this order."""
         curves = self.read_learning()
-        charts = {
-            f"{name}_chart": draw_chart(*self.curves[name], [Series("validators' median", points)])
-            for name, points in curves.items()
+        tests = {
+            name: Series("test set", points[:: -max(1, len(points) // MAX_DRAWN)][::-1])
+            for name, points in list_curves(self.reader.read_tests()).items()
         }
-        tests = list_curves(self.reader.read_tests())
-        if curves["loss"] and not curves["metric"]:
-            charts["metric_chart"] = Markup("")
-        shown = ("loss", self.reader.genesis.metric_name) if curves["metric"] else ("loss",)
-        others = {name: points for name, points in tests.items() if name not in shown}
-        for name, points in others.items():
-            drawn = points[:: max(1, len(points) // MAX_DRAWN)]
-            charts["metric_chart"] += draw_chart(f"{name} on the test set", name, [Series("test set", drawn)])
-        return charts
 
-    def list_notices(self, parties: Collection[bytes] | None = None) -> list[str]:
-        """Return the texts of the notices about one of ``parties``, or by default of all notices."""
+        def draw(curve: str, name: str) -> Markup:
+            series = [Series("validators' median", curves[curve]), tests.pop(name, Series("test set", ()))]
+            return draw_chart(*self.curves[curve], series, height=height)
+
+        metric = [draw("metric", self.reader.genesis.metric_name)] if curves["metric"] else []
+        loss = draw("loss", "loss")
+        others = [
+            draw_chart(f"{name} on the test set", name, [one], height=height)
+            for name, one in tests.items()
+            if one.points
+        ]
+        return [*metric, *others, loss]
+
+    def _read_notices(self) -> list[Notice]:
         notices = read_notices(self.configuration.params, self.index)
         if (core := self.follower.core) is not None:
             notices += compute_attendance(self.configuration.params, core).list_notices()
-        wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
-        return list_sentences(wanted, self.annotations)
+        return notices
+
+    def list_advice(self, parties: Collection[bytes]) -> list[Advice]:
+        """Return what to do about the notices that concern one of ``parties``."""
+        wanted = [item for item in self._read_notices() if any(key in parties for key in item.parties)]
+        return list_advice(wanted, self.annotations)
 
     def find_small_shares(self) -> set[bytes]:
         """Return the trainers whose updates are used, but keep getting far less weight than their examples would."""
         notices = read_notices(self.configuration.params, self.index)
         return {key for item in notices if item.kind == "small_share" for key in item.parties}
 
-    def _describe_overview(self) -> dict[str, Any]:
-        queries = self.queries
-        blocks = queries.list_blocks(count=LATEST).rows
+    def describe_health(self) -> dict[str, Any]:
+        """Return the values for the page about health, and for its summary on the overview."""
+        notices = self._read_notices()
         return {
-            "blocks": blocks,
+            "blocks": self.queries.list_blocks(count=LATEST).rows,
             "sealing": self._client.get_configuration(self.index.height),
-            "trainers": len(
-                self.reader.genesis.trainers if self.follower.core is None else self.follower.core.trainers
-            ),
-            "updates": queries.list_latest_updates(LATEST),
-            "totals": queries.read_totals(),
-            "broken": queries.list_broken(),
-            "notices": self.list_notices(),
-            "members": self._list_members(),
-            "rate": queries.measure_rate(),
-            "headline": self._find_headline(blocks),
-            **self.draw_learning(),
+            "totals": self.queries.read_totals(),
+            "broken": self.queries.list_broken(),
+            "notices": list_advice(notices, self.annotations),
+            "noticed": {key for notice in notices for key in notice.parties},
         }
+
+    def _describe_overview(self) -> dict[str, Any]:
+        health = self.describe_health()
+        core = self.follower.core
+        trainers = self.reader.genesis.trainers if core is None else core.trainers
+        return {
+            **health,
+            "trainers": len(trainers),
+            "updates": self.queries.list_latest_updates(LATEST),
+            "members": self._list_members(),
+            "rate": self.queries.measure_rate(),
+            "headline": self._find_headline(health["blocks"]),
+            "learning_charts": self.draw_learning(TALL_HEIGHT),
+            **self._describe_shares(trainers, health["noticed"]),
+        }
+
+    def _describe_shares(self, trainers: Collection[bytes], noticed: Collection[bytes]) -> dict[str, Any]:
+        """Return the shares of as many trainers as fit. Those with a notice get up to half of the rows first."""
+        places = {key: place for place, key in enumerate(self.annotations.names)}
+        ordered = sorted(trainers, key=lambda key: (places.get(key, len(places)), key))
+        first = [key for key in ordered if key in noticed][: SHARE_ROWS // 2]
+        shown = list(dict.fromkeys([*first, *ordered]))[:SHARE_ROWS]
+        top = self.index.height
+        heights = range(top, 0, -max(1, math.ceil(top / SHARE_COLUMNS)))[::-1]
+        shares = self.queries.read_shares([key for key in ordered if key in shown], heights)
+        largest = max((share for row in shares.values() for share in row.values()), default=0)
+        return {"shares": shares, "heights": heights, "largest_share": largest}
 
     def _list_members(self) -> list[tuple[StudyMember, MemberStanding]]:
         study = self.annotations.study

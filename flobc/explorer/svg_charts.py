@@ -19,6 +19,8 @@ from flobc.text.formatting import show_size
 
 WIDTH = 640
 HEIGHT = 240
+TALL_HEIGHT = 380
+"""The height of the overview's curve, which stands beside a list of trainers."""
 LEFT = 56
 RIGHT = 12
 TOP = 12
@@ -40,7 +42,9 @@ class Series:
     points: Sequence[Point]
 
 
-def draw_chart(title: str, unit: str, series: Sequence[Series], from_zero: bool = False) -> Markup:
+def draw_chart(
+    title: str, unit: str, series: Sequence[Series], from_zero: bool = False, height: int = HEIGHT
+) -> Markup:
     """Return a chart over heights as SVG, or a sentence if there are no points."""
     drawn = [one for one in series if one.points]
     if not drawn:
@@ -55,12 +59,13 @@ def draw_chart(title: str, unit: str, series: Sequence[Series], from_zero: bool 
         _CHART.render(
             title=title,
             unit=unit,
+            HEIGHT=height,
             series=drawn,
             words=describe_chart(title, unit, drawn),
             x_ticks=[x for x in list_ticks(first, last) if first <= x <= last and x == int(x)],
             y_ticks=y_ticks,
             across=lambda x: round(LEFT + (x - first) / (last - first) * (WIDTH - RIGHT - LEFT), 1),
-            up=lambda y: round(HEIGHT - BOTTOM - (y - low) / (high - low) * (HEIGHT - BOTTOM - TOP), 1),
+            up=lambda y: round(height - BOTTOM - (y - low) / (high - low) * (height - BOTTOM - TOP), 1),
         )
     )
 
@@ -168,6 +173,6 @@ def show_percent(share: float | None) -> str:
     return NOTHING if share is None else f"{100 * share:.1f} %"
 
 
-_SIZES = {"WIDTH": WIDTH, "HEIGHT": HEIGHT, "LEFT": LEFT, "RIGHT": RIGHT, "TOP": TOP, "BOTTOM": BOTTOM}
+_SIZES = {"WIDTH": WIDTH, "LEFT": LEFT, "RIGHT": RIGHT, "TOP": TOP, "BOTTOM": BOTTOM}
 _CHART = build_environment().get_template("chart.html", globals=_SIZES)
 _BARS = build_environment().get_template("bars.html", globals=_SIZES)

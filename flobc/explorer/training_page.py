@@ -60,7 +60,8 @@ class TrainingPages:
         rows = self._explorer.queries.read_curve()
         updates = [Series(name, [(row["height"], row[name]) for row in rows]) for name in ("accepted", "rejected")]
         median_s = [(row["height"], row["vote_ms"] / 1000) for row in rows if row["vote_ms"] is not None]
-        charts = self._explorer.draw_learning() | {
+        charts = {
+            "learning_charts": self._explorer.draw_learning(),
             "updates_chart": draw_chart("Updates in a block", "updates", updates, from_zero=True),
             "vote_chart": draw_chart(
                 "Time from a round's opening to its votes", "seconds", [Series("median", median_s)]

@@ -81,6 +81,7 @@ def list_paths(system: WholeSystem) -> list[str]:
         f"/trainers/{genesis.trainers[0].hex()}",
         "/validators",
         f"/validators/{genesis.validators[0].hex()}",
+        "/health",
         "/training",
         "/verify",
         "/search",

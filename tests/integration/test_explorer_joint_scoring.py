@@ -68,10 +68,25 @@ def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypat
     assert "covers blocks 5 to 6. This page sums at most 2 blocks" in httpx.get(f"{address}/contribution").text
 
 
+def test_the_overview_shows_each_trainer_s_share_of_the_blocks(result: RunResult, address: str) -> None:
+    expected = {trainer.public_key: 0.0 for trainer in result.prepared.trainers}
+    for block in result.blocks:
+        for item in block.body.decisions:
+            expected[item.trainer] += (
+                100 * item.share / (sum(each.share for each in block.body.decisions) or 1) / ROUNDS
+            )
+    shown = re.findall(r'<span class="n">([\d.]+) %', httpx.get(address).text)
+    assert list(map(float, shown)) == pytest.approx(list(expected.values()), abs=0.051)
+
+
 def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult, address: str) -> None:
     row = next(row for row in result.notices if row["kind"] == "left_out")
     opening, honest = row["message"].partition(",")[0], result.prepared.trainers[0].public_key.hex()
-    assert opening in httpx.get(address).text
+    overview = httpx.get(address).text
+    assert opening not in overview
+    assert re.search(rf'">Check [^.<]+ trainer \d[^.<]+\. <a href="/health#{row["cause"]}">', overview)
+    assert overview.index('id="health"') < overview.index("Share of each round") < overview.index("notice warning")
+    assert opening in httpx.get(f"{address}/health").text.partition(f'id="{row["cause"]}"')[2]
     assert opening in httpx.get(f"{address}/trainers/{row['keys'][0]}").text
     assert opening not in httpx.get(f"{address}/trainers/{honest}").text
 

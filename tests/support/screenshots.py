@@ -23,7 +23,8 @@ from tests.support.browser import PHONE, open_browser, open_page
 from tests.support.study_chain import export_study
 
 MAX_BYTES = 150_000
-VIEW = {"width": 1000, "height": 860}
+VIEW = {"width": 1100, "height": 860}
+FIRST_SCREEN = {"width": 1100, "height": 705}
 
 
 def take(page: Page, path: str, file: Path) -> None:
@@ -59,7 +60,9 @@ def take_run(root: Path, out: Path) -> None:
     with exploring(root) as (explorer, page):
         height = explorer.index.height
         rows = explorer.index.select("SELECT * FROM updates WHERE height = ? ORDER BY score DESC", height)
+        page.set_viewport_size(FIRST_SCREEN)
         take(page, "/", out / "explorer-overview.png")
+        page.set_viewport_size(VIEW)
         take(page, "/trainers", out / "explorer-trainers.png")
         take(page, "/contribution", out / "explorer-contribution.png")
         take(page, f"/blocks/{height}", out / "explorer-block.png")

@@ -13,12 +13,16 @@ from typing import Any
 import pytest
 
 from flobc import RunResult, run
+from flobc.analysis.absences import CAUSES
 from flobc.analysis.problem_notices import (
+    _LEFT_OUT,
+    _SMALL,
     WINDOW,
     Notice,
     NoticeWatch,
     decode_symptoms,
     encode_symptoms,
+    list_advice,
     list_sentences,
     read_notices,
     read_symptoms,
@@ -224,3 +228,11 @@ def test_a_trainer_is_told_once_and_only_about_itself(
         loop.posted.get(timeout=PATIENCE_S)()
     assert caplog.text.count("The updates of this trainer were left out") == told
     assert meter.values["flobc_notices", "left_out"] == told
+
+
+@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, "dispute"])
+def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
+    names = {bytes([number]) * 32: name for number, name in enumerate(("east", "north", "west"))}
+    (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))
+    assert "east, north and west" in advice.sentence
+    assert (advice.sentence.count("."), len(advice.evidence)) == (1, 3)

@@ -34,6 +34,7 @@ PAGES = (
     f"/blocks/{BLOCKS}",
     "/trainers",
     "/validators",
+    "/health",
     "/training",
     "/verify",
     "/search",
