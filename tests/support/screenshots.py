@@ -24,7 +24,7 @@ from tests.support.study_chain import export_study
 
 MAX_BYTES = 150_000
 VIEW = {"width": 1100, "height": 860}
-FIRST_SCREEN = {"width": 1100, "height": 705}
+FIRST_SCREEN = {"width": 1100, "height": 722}
 
 
 def take(page: Page, path: str, file: Path) -> None:
