@@ -121,7 +121,8 @@ def is_derived_from(encoding: TableEncoding, training: Table) -> bool:
         return any(column.mean and fit(column, training) == column for column in numeric)
     persons = Persons(training, encoding)
     is_exact = bool(used) and all(fit(column, training) == column for column in used)
-    return is_exact and any(_protect(column, persons) != column for column in used)
+    has_rare_values = any(_protect(column, persons) != column for column in used)
+    return is_exact and (has_rare_values or bool(list_rare_classes(encoding, persons)))
 
 
 def _join(texts: Sequence[str]) -> str:

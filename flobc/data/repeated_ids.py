@@ -21,7 +21,7 @@ from flobc.task_api.task import Indices
 _PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
 _PERSON_NAME = re.compile(rf"({_PERSON}) ?(id|nr|no|nbr|num|number|code|key|name)?|mrn|pid|uid")
 _ID_NAME = re.compile(r"(.* )?(id|uuid|guid)|id .*")
-_ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|(full |last |sur)?name")
+_ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|.* (nr|no|number)|pseudonym|(full |last |sur)?name")
 _FEWEST_PERSONS = 5
 _FEWEST_IDS = 10
 _FEWEST_UNNAMED = 20

@@ -18,7 +18,7 @@ import os
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.data.disclosure import FEWEST_PERSONS, is_derived_from, protect_encoding, require_frequent_classes
@@ -101,7 +101,7 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
     text = task.text if is_pretrained(task.model) else None
     options = DataOptions(task.label, group_by=task.group_by, split_by=task.split_by, drop=task.drop, text=text)
     if sample.schema is not None:
-        return _format(_read_given(sample.schema, sample, options, is_private=is_private))
+        return _format(_read_given(sample.schema, sample, is_private=is_private))
     if sample.path is None:
         raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
     loaded = load_own(sample.path, options)
@@ -115,9 +115,9 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
     return _format(_protect(read_encoding(loaded.encoding, sample.path.name), sample.path))
 
 
-def _read_given(path: Path, sample: Sample, options: DataOptions, *, is_private: bool) -> TableEncoding:
+def _read_given(path: Path, sample: Sample, *, is_private: bool) -> TableEncoding:
     schema = read_schema(path)
-    training = None if sample.own is None else load_own(sample.own, replace(options, schema=path)).training
+    training = None if sample.own is None else load_own(sample.own, DataOptions(schema=path)).training
     if sample.own is None or training is None or not is_derived_from(schema, training):
         logger.warning("All members see %s as it is, so it must reveal no person.", path.name)
         return schema
