@@ -44,6 +44,9 @@ def main() -> None:
     except StepError as error:
         raise SystemExit(f"The set-up failed:\n{error}\nFix this and run it again.") from None
     share_packages(str(DIRECTORY / "bin" / "python"))
+    for program in Path(sys.executable).parent.iterdir():  # tests look for tools beside their interpreter
+        if not (link := DIRECTORY / "bin" / program.name).exists():
+            link.symlink_to(program)
     (DIRECTORY / READY).touch()
     print(f"The versions are listed in {lowest}")
 
