@@ -69,7 +69,7 @@ soak: $(READY) ## hurt a whole system again and again, and try the long tutorial
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt
 	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=10800 -m soak tests/e2e tests/integration tests/property tests/zoo $(ARGS)
 
-e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/operate/containers.md)
+e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/development/test-cluster.md)
 	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=1800 -m cluster tests/cluster $(ARGS)
 
 cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba

@@ -1,4 +1,4 @@
-"""Loops that numba compiles, called *kernels* (``docs/adr/0002-numba.md``).
+"""Loops that numba compiles, called *kernels* (ADR 2).
 
 Kernels check no bounds, so their callers check the arrays with ``checked``. numba is imported at the first call of a
 kernel, because it takes longer to load than most commands take to run.

@@ -69,9 +69,7 @@ def find_lack() -> str:
     absent = [*Node().find_missing(), *(name for name in ("docker",) if shutil.which(name) is None)]
     absent += [] if find_binaries().helms else ["helm"]
     if absent:
-        return (
-            f"no KUBECONFIG is set, and for a node of its own {', '.join(absent)} missing (docs/operate/containers.md)"
-        )
+        return f"no KUBECONFIG is set, and for a node {', '.join(absent)} missing (docs/development/test-cluster.md)"
     return ""
 
 

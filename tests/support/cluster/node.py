@@ -263,7 +263,7 @@ def main(arguments: list[str]) -> int:
         missing = node.find_missing()
         if missing:
             print(
-                f"A node cannot be started here: {', '.join(missing)} missing; see docs/operate/containers.md.",
+                f"A node cannot be started here: {', '.join(missing)} missing; see docs/development/test-cluster.md.",
                 file=sys.stderr,
             )
             return 2
