@@ -67,7 +67,7 @@ class RunResult:
         blocks: All blocks, from height 1.
         tests: The results on the test set by height. Height 0 is the untrained model.
         directory: Where the run is stored, or None if it is only in memory.
-        federation: The task, the genesis and the nodes' keys.
+        prepared: The task, the genesis and the nodes' keys.
         stores: The log, and the stores of blocks, models and updates.
         seconds: The duration of each round that this process computed, by height.
         attacks: The name of each attacker's attack, by the trainer's number.
