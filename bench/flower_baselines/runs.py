@@ -113,7 +113,8 @@ def train_on_chain(app: Path, setup: Setup, environment: Mapping[str, str], opti
     """Return the test accuracy and loss of the last model, and how often the chain's defences acted."""
     task = f"flower:{WRAPPER}" if app.name == "fedavgm" else f"flower:. {setup.config}"
     members = [f"--trainers={setup.clients}", "--validators=1", f"--rounds={setup.rounds}", "--workers=1"]
-    command = [sys.executable, "-m", "flobc.cli.main", "run", "--task", task, *members, *options]
+    # The apps set global seeds, so that both sides draw the same numbers.
+    command = [sys.executable, "-m", "flobc.cli.main", "run", "--task", task, "--task-noise=seeded", *members, *options]
     done = call([*command, "--dir", str(app.parent / "chain"), "--json"], app, environment)
     result = json.loads(done.stdout)
     backstops = done.stderr.count("  backstop: ")
