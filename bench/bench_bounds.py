@@ -24,11 +24,12 @@ import numpy as np
 from bench.bench_services import PARAMETERS, TRAINERS, VALIDATORS
 from bench.figures import name_stages
 from flobc.host.process_memory import keep_freed_memory
-from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
+from flobc.numerics.aggregation_rules import apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, EncodedUpdate, decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
-from flobc.numerics.flat_vectors import DISCOUNT_ONE, WEIGHT_ONE, BaseModel, Layout
+from flobc.numerics.flat_vectors import WEIGHT_ONE, BaseModel, Layout
 from flobc.numerics.numba_support import Float32s
+from flobc.numerics.shares import DISCOUNT_ONE, RuleSpec
 from flobc.numerics.thread_pool import for_each, run_inline, spread
 from flobc.protocol.encryption import compute_tag, encrypt_chunk
 from flobc.protocol.merkle import chunk_digest, payload_root

@@ -22,10 +22,11 @@ from numpy.typing import NDArray
 
 from bench import arrays
 from bench.machine import format_machine, get_machine
-from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
+from flobc.numerics.aggregation_rules import apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.quantization import INT16
 from flobc.numerics.flat_vectors import Layout, build_candidate, check_model
+from flobc.numerics.shares import RuleSpec
 from flobc.protocol.merkle import chunk_digest
 
 CHUNK_SIZE = 1 << 17

@@ -13,7 +13,7 @@ from flobc.adapters.kafka.admin import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
-from flobc.numerics.server_optimizers import MOMENTS
+from flobc.numerics.optimizer_state import MOMENTS
 from flobc.preparation.resolve import COMPRESS_FROM, choose_codec
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_quorum

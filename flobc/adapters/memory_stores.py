@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Collection, Iterator
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
 from flobc.ports.stores import (
     Payload,
@@ -14,7 +14,10 @@ from flobc.ports.stores import (
 )
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.messages import Seal, UpdateHeader
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
+
 
 V = TypeVar("V")
 
@@ -92,7 +95,7 @@ class MemoryValues(Generic[V]):
                 self._values.pop(digest, None)
 
 
-MemoryModels = MemoryValues[Vector]
+MemoryModels: TypeAlias = MemoryValues["Vector"]
 
 
 class MemoryBlocks:

@@ -20,6 +20,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.chain.block_checks import read_certified_block
@@ -40,7 +41,9 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import list_public_vectors
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from flobc.chain.readers import ChainReader
-from flobc.errors import TransientError, VerificationError
+from flobc.errors import DataError, TransientError, VerificationError
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.protocol.blocks import BLOCK_VERSION, Block, find_body_defect
 from flobc.protocol.consensus.state import (
@@ -16,8 +18,9 @@ from flobc.protocol.consensus.state import (
     decode_state,
 )
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.genesis import Genesis
+from flobc.protocol.genesis import Genesis, ModelSpec
 from flobc.protocol.roles.light_client import LightClient
+from flobc.task_api.model_digest import compute_encoded_digest
 
 RETRY_S = 0.5
 
@@ -115,3 +118,18 @@ def read_newest_state(reader: ChainReader) -> ChainState:
     for step in fold_log(state, reader.records()):
         state = step.after
     return state
+
+
+@contextmanager
+def damage_breaks(height: int, rule: str) -> Iterator[None]:
+    """Context manager: turn a DataError into a VerificationError that names ``height`` and ``rule``."""
+    try:
+        yield
+    except DataError as error:
+        raise VerificationError(height, rule, str(error)) from error
+
+
+def require_model_digest(spec: ModelSpec, data: memoryview, digest: bytes, height: int) -> None:
+    """Check that the bytes of a stored model have its size and its digest. **Raises** VerificationError."""
+    if len(data) != 4 * spec.size or compute_encoded_digest(data, spec.chunk_size) != digest:
+        raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")

@@ -7,6 +7,7 @@ import json
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
@@ -19,7 +20,9 @@ from flobc.protocol.best_model import BestModel
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 MARKER = "system.json"
 CHECKPOINT = "checkpoint"

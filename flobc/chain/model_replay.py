@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
+from flobc.adapters.filesystem.stores import encode_model
+from flobc.chain.block_checks import damage_breaks, require_model_digest
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
-from flobc.node.aggregation import (
-    Sources,
-    UpdateEngine,
-    build_unchanged_result,
-    get_inputs,
-    get_optimizer_state,
-    is_complete,
-)
+from flobc.node.aggregation import Sources, UpdateEngine, is_complete
 from flobc.node.payload_encryption import PayloadReader
+from flobc.node.round_results import build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import (
     Block,
@@ -35,15 +28,6 @@ from flobc.protocol.roles.light_client import Certificate, LightClient
 from flobc.task_api.task import Vector
 
 
-@contextmanager
-def damage_breaks(height: int, rule: str) -> Iterator[None]:
-    """Context manager: turn a DataError into a VerificationError that names ``height`` and ``rule``."""
-    try:
-        yield
-    except DataError as error:
-        raise VerificationError(height, rule, str(error)) from error
-
-
 def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:
     """Return the stored model with this digest, or None if it is missing.
 
@@ -53,10 +37,8 @@ def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height:
     """
     with damage_breaks(height, "AGG"):
         model = reader.model(digest)
-    if model is None:
-        return None
-    if len(model) != engine.layout.size or engine.compute_digest(model) != digest:
-        raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")
+    if model is not None:
+        require_model_digest(engine.genesis.model, encode_model(model), digest, height)
     return model
 
 

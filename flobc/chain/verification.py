@@ -19,14 +19,14 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from flobc.chain.block_checks import require_body, require_same, require_template
-from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
+from flobc.chain.block_checks import damage_breaks, require_body, require_model_digest, require_same, require_template
 from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
 from flobc.errors import DataError, IncompleteError, VerificationError
-from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
+from flobc.node.round_results import find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.state import ChainState
@@ -34,7 +34,10 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.chain.model_replay import ModelReplay
+    from flobc.task_api.task import Vector
 
 
 @dataclass(frozen=True)
@@ -220,7 +223,6 @@ class Verification:
         before = self.state.head
         if before.height:
             self._light.jump(before.header, before.certificate)
-        self._engine = UpdateEngine(reader.genesis)
         self._base_height = 0
         self._replay = self._begin_replay(base) if full else None
         self._parent = before.header
@@ -245,6 +247,8 @@ class Verification:
 
     def _begin_replay(self, base: Mapping[bytes, Vector] | None) -> ModelReplay:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
+        from flobc.chain.model_replay import ModelReplay  # noqa: PLC0415 - loads numpy and all rules
+
         start = self._reader.checkpoint
         if start is None or (start.height == 1 and not base):
             return ModelReplay(self._reader)
@@ -438,7 +442,10 @@ class Verification:
     def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
         for digest in digests:
             if digest not in self._checked:
-                load_model(self._reader, self._engine, digest, height)
+                with damage_breaks(height, "AGG"):
+                    data = self._reader.encoded_model(digest)
+                if data is not None:
+                    require_model_digest(self._reader.genesis.model, data, digest, height)
         self._checked = digests
 
     def _build_warnings(self) -> list[str]:

@@ -12,6 +12,7 @@ import dataclasses
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
@@ -27,7 +28,9 @@ from flobc.chain.verification import (
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 
 @dataclass(frozen=True)

@@ -13,35 +13,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 import numpy as np
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.node.payload_encryption import PayloadReader
-from flobc.numerics.aggregation_rules import (
-    RuleResult,
-    RuleSpec,
-    Shares,
-    TreatmentName,
-    apply_rule,
-    are_shares_possible,
+from flobc.node.round_results import (
+    WeightedUpdate,
+    build_rule_spec,
 )
+from flobc.numerics.aggregation_rules import RuleResult, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
 from flobc.numerics.codecs.quantization import compute_norm
-from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries
 from flobc.numerics.numba_support import Float32s, Float64s, checked
-from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
+from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
+from flobc.numerics.shares import RuleSpec
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
-from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.task_api.model_digest import compute_model_digest
@@ -62,16 +57,6 @@ class CheckedPayload:
 
     candidate: Vector | None
     fault: Fault
-
-
-class WeightedUpdate(NamedTuple):
-    """An update as the aggregation rule gets it. ``weight`` is in units of 2^-20, the two factors in 2^-16."""
-
-    update: bytes
-    header: UpdateHeader
-    weight: int
-    discount: int
-    clip: int = FACTOR_ONE
 
 
 @dataclass(frozen=True)
@@ -113,9 +98,8 @@ def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
 
 def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
     """Return the aggregation rule for a round that uses ``num_updates`` updates."""
-    byzantine = params.byzantine_ppm * num_updates // PPM
     plugin = None if params.rule in RULES else partial(aggregate_by_plugin, params.rule)
-    return RuleSpec(params.rule, params.trim_ppm, byzantine, params.krum_m, plugin, bool(params.norm_factor_ppm))
+    return replace(build_rule_spec(params, num_updates), plugin=plugin)
 
 
 def aggregate_by_plugin(name: str, updates: Float32s, weights: Float64s) -> Vector | None:
@@ -137,67 +121,6 @@ def aggregate_by_plugin(name: str, updates: Float32s, weights: Float64s) -> Vect
     if not np.isfinite(aggregate).all():
         raise build_rule_error(name, "returned NaN or an infinite number")
     return aggregate
-
-
-def get_used(body: Body) -> list[tuple[Decision, UpdateHeader]]:
-    """Return the decisions and headers of the updates that the aggregation rule gets, in log order."""
-    return [
-        (decision, header)
-        for decision, header in zip(body.decisions, body.headers, strict=True)
-        if decision.is_aggregated
-    ]
-
-
-def get_inputs(body: Body) -> list[WeightedUpdate]:
-    """Return what the aggregation rule gets from a round's decisions, in log order."""
-    return [
-        WeightedUpdate(item.update, header, item.weight, item.discount, item.clip) for item, header in get_used(body)
-    ]
-
-
-def get_optimizer_state(params: ChainParams, parent: Header, *, restart: bool) -> OptimizerState | None:
-    """Return the state from which the server optimiser continues after ``parent``, or None with ``restart`` (AGG-44).
-
-    It starts from zero if a plan has replaced it by one with another number of moments.
-    """
-    if restart:
-        return None
-    return parent.optimizer if len(parent.optimizer.moments) == MOMENTS[params.optimizer.name] else OptimizerState()
-
-
-def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
-    """Return the result of a round that has no update to aggregate (AGG-45)."""
-    return RoundResult(parent.model, OptimizerState() if restart else parent.optimizer)
-
-
-def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tuple[str, str] | None:
-    """Return why no payloads can give this block's result, as (rule id, reason), or None if some can (AGG-33)."""
-    inputs = get_inputs(block.body)
-    result = block.result
-    restart = block.header.restart
-    if any(not item.is_aggregated and (item.share or item.treatment) for item in block.body.decisions):
-        return "AGG-33", "an update that the aggregation rule did not get has a share"
-    if not inputs:
-        is_unchanged = result == build_unchanged_result(parent, restart=restart)
-        return None if is_unchanged else ("AGG-45", "the block has no update, but changes the model or the optimiser")
-    state = get_optimizer_state(params, parent, restart=restart)
-    moments = 0 if state is None else MOMENTS[params.optimizer.name]
-    steps = state.steps + 1 if state is not None and moments else 0
-    if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
-        return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
-    has_residual = get_codec(params.codec).error_feedback and not restart
-    if result.model_step is None or (result.optimizer.residual is not None) != has_residual:
-        return "AGG-50", f"the block must name its step, and {'a' if has_residual else 'no'} residual"
-    treatments = tuple(cast(TreatmentName, item.name.lower()) for item in result.treatments)
-    is_possible = are_shares_possible(
-        build_rule(params.aggregation, len(inputs)),
-        Shares(result.rule, result.shares, treatments),
-        weights=[item.weight for item in inputs],
-        discounts=[item.discount for item in inputs],
-        norms=[item.header.norm for item in inputs],
-        clips=[item.clip for item in inputs],
-    )
-    return None if is_possible else ("AGG-33", "the chain's rule cannot give the rule and the shares in the block")
 
 
 class UpdateEngine:

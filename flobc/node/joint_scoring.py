@@ -23,8 +23,8 @@ import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.host.process_pool import WorkerDied
-from flobc.node.aggregation import get_inputs
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
+from flobc.node.round_results import get_inputs
 from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.genesis import SCORE_ONE

@@ -20,18 +20,10 @@ from typing import Generic, TypeAlias, TypeVar
 import numpy as np
 
 from flobc.errors import NotFoundError
-from flobc.node.aggregation import (
-    Aggregated,
-    CheckedPayload,
-    Sources,
-    UpdateEngine,
-    WeightedUpdate,
-    build_unchanged_result,
-    get_inputs,
-    get_optimizer_state,
-)
+from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEngine
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.payload_encryption import PayloadReader
+from flobc.node.round_results import WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.numerics.flat_vectors import NORM_BITS, Entries
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import spread

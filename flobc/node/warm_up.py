@@ -10,8 +10,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from flobc.node.aggregation import Sources, UpdateEngine, WeightedUpdate
+from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.local_update import UpdateCoding, make_update
+from flobc.node.round_results import WeightedUpdate
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec

@@ -22,8 +22,9 @@ from typing import Any, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from flobc.numerics.flat_vectors import DISCOUNT_ONE, NORM_BITS, WEIGHT_ONE, Addresses, UpdateRows
+from flobc.numerics.flat_vectors import NORM_BITS, WEIGHT_ONE, Addresses, UpdateRows
 from flobc.numerics.numba_support import Float64s, Int32s, Int64s, kernel, row_at
+from flobc.numerics.shares import DISCOUNT_ONE
 
 _BLOCK = 256
 """So many coordinates of all rows are multiplied at a time. They should fit into the second-level cache."""

@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.numerics.numba_support import Float32s, Float64s, Int32s, Int64s, checked, kernel, read_only
+from flobc.numerics.shares import DISCOUNT_ONE
 from flobc.numerics.thread_pool import for_each, for_each_range, split_range
 
 LARGEST = 2.0**127
@@ -218,7 +219,6 @@ def _has_fault(values: Float32s) -> int:
 
 
 WEIGHT_ONE = 1 << 20
-DISCOUNT_ONE = 1 << 16
 
 
 class Entries(NamedTuple):

@@ -22,10 +22,8 @@ import numpy as np
 from flobc.errors import LocalProtocolError
 from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Layout
 from flobc.numerics.numba_support import Float32s, checked, kernel
+from flobc.numerics.optimizer_state import MOMENTS
 from flobc.numerics.thread_pool import for_each_range
-
-MOMENTS = {"none": 0, "momentum": 1, "nesterov": 1, "adam": 2, "yogi": 2}
-"""How many moments each optimiser keeps."""
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from flobc.errors import DataError
 from flobc.protocol.best_model import BestModel
@@ -13,7 +13,9 @@ from flobc.protocol.blocks import Block, CertifiedHeader
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 MAX_PAGE = 1_000
 """The most blocks that a ledger lists at once."""

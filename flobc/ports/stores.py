@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, overload
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.protocol.best_model import BestModel
@@ -15,7 +15,9 @@ from flobc.protocol.encoding import U64, Digest
 from flobc.protocol.identity import Identity, PublicKey
 from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)
@@ -156,7 +158,7 @@ class DigestStore(Readable[V], Protocol[V]):
         """Delete all values except these."""
 
 
-ModelStore: TypeAlias = DigestStore[Vector]
+ModelStore: TypeAlias = DigestStore["Vector"]
 """Models, moments and residuals (float32[D]). A model's digest is its Merkle root (AGG-3)."""
 StepStore: TypeAlias = DigestStore[bytes]
 """Encoded steps, by the digest in their block's header (AGG-50)."""

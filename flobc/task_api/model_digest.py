@@ -1,12 +1,15 @@
-"""The digest of a model. This module does not import torch, so stores and clients load quickly."""
+"""The digest of a model. This module imports neither torch nor numpy, so stores and clients load quickly."""
 
 from __future__ import annotations
 
-import numpy as np
-from numpy.typing import NDArray
+from typing import TYPE_CHECKING
 
 from flobc.numerics.thread_pool import for_each
 from flobc.protocol.merkle import leaf_hash, root_of_hashes
+
+if TYPE_CHECKING:
+    import numpy as np
+    from numpy.typing import NDArray
 
 
 def compute_model_digest(model: NDArray[np.float32], chunk_size: int) -> bytes:
@@ -14,6 +17,10 @@ def compute_model_digest(model: NDArray[np.float32], chunk_size: int) -> bytes:
 
     **Shapes**: model (D,), float32.
     """
-    data = np.ascontiguousarray(model, dtype="<f4").data.cast("B")
+    return compute_encoded_digest(model.astype("<f4", order="C", copy=False).data.cast("B"), chunk_size)
+
+
+def compute_encoded_digest(data: memoryview, chunk_size: int) -> bytes:
+    """Return the digest of a model from its little-endian float32 bytes."""
     width = 4 * chunk_size
     return root_of_hashes(for_each(range(0, len(data), width), lambda start: leaf_hash(data[start : start + width])))

@@ -18,10 +18,11 @@ from flobc.chain.verification import verify_chain
 from flobc.errors import UsageError, VerificationError
 from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
 from flobc.model_export.export import export_model
-from flobc.node.aggregation import Sources, UpdateEngine, build_unchanged_result, find_result_defect, get_inputs
+from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels
+from flobc.node.round_results import build_unchanged_result, find_result_defect, get_inputs
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import build_closed_round
 from flobc.protocol.encoding import encode

@@ -17,8 +17,8 @@ from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.errors import UsageError, VerificationError
-from flobc.node.aggregation import find_result_defect
 from flobc.node.local_update import find_mechanism
+from flobc.node.round_results import find_result_defect
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import COMPRESS_FROM, choose_codec, fit_to_model, resolve
 from flobc.protocol.blocks import Closing

@@ -13,12 +13,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.errors import PayloadFault
-from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
+from flobc.numerics.aggregation_rules import RULE_NAMES, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, chunk_bounds, decode_chunks, decode_update, encode_update
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.codecs.sparsification import BLOCK, SparseCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import LARGEST, NO_SUM, SMALLEST, Layout
+from flobc.numerics.shares import RuleSpec
 from flobc.numerics.thread_pool import inline, spread
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from tests.support.selection import slow_except

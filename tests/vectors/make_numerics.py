@@ -18,12 +18,13 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
 from flobc.errors import PayloadFault  # noqa: E402
-from flobc.numerics.aggregation_rules import RuleSpec, apply_rule  # noqa: E402
+from flobc.numerics.aggregation_rules import apply_rule  # noqa: E402
 from flobc.numerics.codecs.chunking import decode_update, encode_update  # noqa: E402
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec  # noqa: E402
 from flobc.numerics.codecs.steps import StepCoding  # noqa: E402
 from flobc.numerics.flat_vectors import Layout, build_candidate  # noqa: E402
 from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer  # noqa: E402
+from flobc.numerics.shares import RuleSpec  # noqa: E402
 from flobc.protocol.merkle import compute_step_digest  # noqa: E402
 
 # values, and how many of them are learnt parameters; the others are running statistics

@@ -8,9 +8,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, ClassVar
-
-import numpy as np
+from typing import IO, TYPE_CHECKING, ClassVar
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
@@ -19,7 +17,9 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_record
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 MAX_TENSOR_BYTES = 1 << 32
 """Longest file of a payload or model. A longer one would not fit into a reader's memory."""
@@ -117,6 +117,8 @@ def encode_model(model: Vector) -> memoryview:
 def decode_model(data: bytes, name: object) -> Vector:
     """Decode a model's file. **Raises** DataError if it is truncated; the message contains ``name``."""
     _require_whole_numbers(len(data), name)
+    import numpy as np  # noqa: PLC0415 - verifying a chain needs only a model's bytes
+
     return np.frombuffer(data, dtype="<f4").astype(np.float32)
 
 
@@ -250,6 +252,8 @@ class FileModels(_DigestFiles):
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model, or None. **Raises** DataError if its file is truncated."""
+        import numpy as np  # noqa: PLC0415 - as in decode_model
+
         path = self._path(digest)
         file = self._files.open(path)
         if file is None:
@@ -259,6 +263,15 @@ class FileModels(_DigestFiles):
             _require_whole_numbers(size_bytes, path)
             # Directly into the array, because a copy of a large model would double the memory.
             return np.fromfile(file, "<f4", size_bytes // 4).astype(np.float32, copy=False)
+
+    def get_encoded(self, digest: bytes) -> memoryview | None:
+        """Return the contents of a model's file, or None. **Raises** like ``get``."""
+        path = self._path(digest)
+        data = self._files.read(path, self._limit_bytes)
+        if data is None:
+            return None
+        _require_whole_numbers(len(data), path)
+        return memoryview(data)
 
 
 class FileSteps(_DigestFiles):

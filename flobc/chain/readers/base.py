@@ -10,7 +10,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property
+from typing import TYPE_CHECKING
 
+from flobc.adapters.filesystem.stores import encode_model
 from flobc.errors import DataError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
@@ -22,7 +24,9 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 STUDY = "study.json"
 """The name of a study's proof in a directory, an export and a model's folder."""
@@ -109,6 +113,11 @@ class ChainReader(ABC):
     @abstractmethod
     def model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest as a float32 vector of shape (D,), or None if it is not stored."""
+
+    def encoded_model(self, digest: bytes) -> memoryview | None:
+        """Return a stored model as little-endian float32 bytes, or None."""
+        model = self.model(digest)
+        return None if model is None else encode_model(model)
 
     def state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None if it is not stored.

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
@@ -27,7 +28,9 @@ from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 
 class DirectoryReader(ChainReader):
@@ -84,6 +87,12 @@ class DirectoryReader(ChainReader):
         """Return the stored payload of an update, or None."""
         with self._damage_named():
             return self._payloads.get(update)
+
+    def encoded_model(self, digest: bytes) -> memoryview | None:
+        """Return a stored model as little-endian float32 bytes, or None."""
+        with self._damage_named(), suppress(FileNotFoundError):
+            return self._models.get_encoded(digest)
+        return None
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a stored model, or None if it is missing. A run in progress may delete it at any time."""

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import (
@@ -48,7 +48,9 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
 from flobc.protocol.genesis import Genesis, decode_genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.task_api.task import Vector
+
+if TYPE_CHECKING:
+    from flobc.task_api.task import Vector
 
 FORMAT = "flobc-chain"
 VERSION = 1
@@ -203,6 +205,11 @@ class ExportReader(ChainReader):
         entry = get_payload_entry(update)
         data = self._read(entry)
         return None if data is None else decode_payload(data, update, self._label(entry))
+
+    def encoded_model(self, digest: bytes) -> memoryview | None:
+        """Return a stored model as little-endian float32 bytes, or None."""
+        data = self._read(get_model_entry(digest))
+        return None if data is None else memoryview(data)
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a stored model, or None."""

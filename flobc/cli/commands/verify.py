@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
-from flobc.chain.model_replay import damage_breaks
 from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments

@@ -35,7 +35,7 @@ def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str
     [
         ("--help", set()),
         ("run --help", {"numpy", "nacl"}),
-        ("verify chain", {"numpy", "nacl", "flobc.chain"}),
+        ("verify chain", {"nacl", "flobc.chain"}),
     ],
 )
 def test_a_command_loads_only_what_it_needs(command: str, needed: set[str], tmp_path: Path) -> None:

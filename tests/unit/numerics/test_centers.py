@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from flobc.numerics.aggregation_rules import RuleSpec
+from flobc.numerics.shares import RuleSpec
 from tests.support.updates import aggregate
 
 Vectors = NDArray[np.float64]

@@ -7,8 +7,9 @@ from flobc.errors import LocalProtocolError, PayloadFault, UsageError
 from flobc.numerics.codecs import chunking
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.quantization import make_squares
-from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.flat_vectors import NO_MODEL, Layout, Sum
+from flobc.numerics.optimizer_state import CODECS_WITH_RESIDUAL
 
 
 def int16_chunk(mantissas, exponents):
@@ -178,3 +179,7 @@ def test_invalid_ranges_never_reach_the_compiled_loop(size_bytes, size):
     decoded = Sum(np.empty(size, np.float32), NO_MODEL, np.float32(1))
     with pytest.raises(LocalProtocolError, match="coordinates 0 to 4"):
         get_codec("int16").decode([bytes(size_bytes)], [(0, 4)], decoded, make_squares(1))
+
+
+def test_verifiers_know_which_codecs_leave_a_residual():
+    assert {name for name in CODEC_NAMES if get_codec(name).error_feedback} == set(CODECS_WITH_RESIDUAL)

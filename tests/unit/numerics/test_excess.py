@@ -5,9 +5,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from flobc.numerics.aggregation_rules import RuleSpec, are_shares_possible
 from flobc.numerics.excess import compute_excess
 from flobc.numerics.flat_vectors import Layout, tabulate
+from flobc.numerics.shares import RuleSpec, are_shares_possible
 from tests.support import aggregation_reference as reference
 from tests.support.updates import aggregate, get_selected, measure_norms
 

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from flobc.errors import LocalProtocolError
 from flobc.numerics.flat_vectors import Layout
-from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
+from flobc.numerics.optimizer_state import MOMENTS
+from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
 from flobc.numerics.thread_pool import inline, spread
 from flobc.protocol.params import OPTIMIZERS
 

@@ -3,10 +3,11 @@ import pytest
 
 from flobc.errors import LocalProtocolError
 from flobc.numerics import order_statistics, thread_pool
-from flobc.numerics.aggregation_rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, apply_rule, minimum_updates
+from flobc.numerics.aggregation_rules import RULE_NAMES, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout, tabulate
+from flobc.numerics.shares import CLIPPED_MEAN, RuleSpec, minimum_updates
 from tests.support.selection import slow_except
 from tests.support.updates import aggregate as apply
 from tests.support.updates import get_selected

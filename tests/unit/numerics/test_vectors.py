@@ -10,11 +10,12 @@ import pytest
 from blake3 import blake3
 
 from flobc.errors import PayloadFault
-from flobc.numerics.aggregation_rules import RuleSpec, Shares, apply_rule
+from flobc.numerics.aggregation_rules import apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
+from flobc.numerics.shares import RuleSpec, Shares
 
 FOLDER = Path(__file__).parents[2] / "vectors"
 CODECS = json.loads((FOLDER / "codecs.json").read_text(encoding="utf-8"))

@@ -1,0 +1,208 @@
+"""What follows about a rule's shares from weights and norms alone (AGG-26, AGG-32, AGG-33).
+
+This needs only integers, so a verifier that recomputes no model does not load numpy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal
+
+if TYPE_CHECKING:
+    from flobc.numerics.numba_support import Float32s, Float64s
+
+DISCOUNT_ONE = 1 << 16
+CLIPPED_MEAN = "norm_clipped_weighted_mean"
+"""The value of ``Shares.rule_used`` if there are fewer updates than the rule needs."""
+
+_FAR = 1 << 10
+
+TreatmentName = Literal[
+    "unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long", "undisclosed"
+]
+"""The members of ``flobc.protocol.messages.Treatment`` by name, because ``numerics`` does not import ``protocol``."""
+
+
+@dataclass(frozen=True)
+class RuleSpec:
+    """An aggregation rule by name, with the parameters that some rules use."""
+
+    name: str
+    trim_ppm: int = 100_000
+    """``trimmed_mean``: share of the weight to cut off at the low end, and again at the high end, in millionths."""
+    byzantine: int = 1
+    """``krum``, ``multi_krum``, ``excess_filter``: the expected number of malicious updates (f)."""
+    selected: int = 0
+    """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
+    plugin: Callable[[Float32s, Float64s], Float32s | None] | None = None
+    """The function of a rule that is not shipped, from updates (n, D) and weights (n,) to their aggregate (AGG-36)."""
+    clips_statistics: bool = True
+    """Whether running statistics are first clipped to their median (AGG-16)."""
+
+
+@dataclass(frozen=True)
+class Shares:
+    """What a rule did with each update (AGG-32).
+
+    ``values`` are the factors with which the updates enter the aggregate, in units of 2^-20 and rounded down.
+    """
+
+    rule_used: str
+    values: tuple[int, ...]
+    treatments: tuple[TreatmentName, ...]
+
+
+def minimum_updates(rule: RuleSpec) -> int:
+    """Return how many updates of positive weight ``rule`` needs (AGG-26). With fewer, the clipped mean is used."""
+    return get_traits(rule.name).minimum(rule)
+
+
+@dataclass(frozen=True)
+class Mixture:
+    """The weights and discounts with which the rule ``name`` combines the updates, and the reason for each."""
+
+    name: str
+    weights: Sequence[int]
+    discounts: Sequence[int]
+    treatments: Sequence[TreatmentName]
+
+    def get_shares(self) -> Shares:
+        """Return what a block says about the updates."""
+        pairs = zip(self.weights, self.discounts, strict=True)
+        values = tuple(weight * discount // DISCOUNT_ONE for weight, discount in pairs)
+        return Shares(self.name, values, tuple(self.treatments))
+
+
+def are_shares_possible(
+    rule: RuleSpec,
+    shares: Shares,
+    *,
+    weights: Sequence[int],
+    discounts: Sequence[int],
+    norms: Sequence[int],
+    clips: Sequence[int] | None = None,
+) -> bool:
+    """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
+
+    The arguments determine all shares, unless the rule compares the updates. No plug-in is called.
+    """
+    if rule.name not in _TRAITS and shares.rule_used == CLIPPED_MEAN:
+        rule = RuleSpec(CLIPPED_MEAN)
+    mixture = mix_by_norms(rule, weights, discounts, norms, clips)
+    expected = mixture.get_shares()
+    traits = get_traits(mixture.name)
+    if not traits.reweighs:
+        return shares == expected
+    selected = 0
+    for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
+        is_given = before in ("used", "shortened")
+        is_kept = is_given and treatment == (traits.treatment or before)
+        if not is_kept and (value or treatment != ("left_out" if is_given else before)):
+            return False
+        selected += is_kept
+    if traits.selects and selected != count_selected(rule, mixture.weights):
+        return False
+    return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
+
+
+def mix_by_norms(
+    rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int], clips: Sequence[int] | None
+) -> Mixture:
+    """Do the part of a rule that needs only the updates' norms."""
+    factors = discounts
+    if clips is not None:
+        factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
+    near = _leave_out_far(weights, factors, norms) if get_traits(rule.name).reweighs else weights
+    name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
+    traits = get_traits(name)
+    clipped = _clip(near, factors, norms) if traits.clips else factors
+
+    def get_treatment(at: int) -> TreatmentName:
+        if not near[at]:
+            return "too_long" if weights[at] else "unused"
+        if traits.treatment is not None and not traits.reweighs:
+            return traits.treatment
+        return "shortened" if clipped[at] < discounts[at] else "used"
+
+    return Mixture(name, near, clipped, [get_treatment(at) for at in range(len(weights))])
+
+
+def _count_positive(weights: Sequence[int]) -> int:
+    return sum(weight > 0 for weight in weights)
+
+
+def _leave_out_far(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> list[int]:
+    """Return ``weights``, with 0 for each update whose norm is over ``_FAR`` times the lower median norm (AGG-31).
+
+    All distances are computed in one common unit, which depends on the longest update. With such a long update, the
+    unit would be so large that all other updates would look equal.
+    """
+    lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
+    median = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
+    far = _FAR * median or max(lengths, default=0)
+    return [weight if length <= far else 0 for weight, length in zip(weights, lengths, strict=True)]
+
+
+def _find_lower_median(lengths: Iterable[int]) -> int:
+    ordered = sorted(lengths)
+    return ordered[(len(ordered) - 1) // 2] if ordered else 0
+
+
+def _clip(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> list[int]:
+    """Return the discounts that shorten all updates to the lower median of the discounted norms (AGG-25)."""
+    lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
+    bound = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
+    return [
+        discount if length <= bound else bound // norm
+        for discount, norm, length in zip(discounts, norms, lengths, strict=True)
+    ]
+
+
+def count_selected(rule: RuleSpec, weights: Sequence[int]) -> int:
+    """Return how many updates keep a weight under a rule that selects some."""
+    if rule.name == "multi_krum" and rule.selected:
+        return rule.selected
+    return 1 if rule.name == "krum" else _count_positive(weights) - rule.byzantine
+
+
+@dataclass(frozen=True)
+class RuleTraits:
+    """What a rule does with updates.
+
+    - ``minimum``: returns how many updates the rule needs.
+    - ``clips``: whether all updates are shortened to their median norm.
+    - ``reweighs``: whether it compares the updates for new weights; ``selects``: whether a fixed number keep any.
+    - ``treatment``: what a block says about an update that took part, if not "used" or "shortened".
+    """
+
+    minimum: Callable[[RuleSpec], int]
+    clips: bool = False
+    reweighs: bool = False
+    selects: bool = False
+    treatment: TreatmentName | None = None
+
+
+_TRAITS = {
+    "weighted_mean": RuleTraits(lambda _: 0),
+    "median": RuleTraits(lambda _: 3, treatment="per_coordinate"),
+    "trimmed_mean": RuleTraits(
+        # With equal weights, this number of updates is needed to cut off a whole update at either end.
+        lambda rule: max(3, -(-1_000_000 // rule.trim_ppm)) if rule.trim_ppm else 1,
+        treatment="per_coordinate",
+    ),
+    "krum": RuleTraits(lambda rule: 2 * rule.byzantine + 3, reweighs=True, selects=True),
+    "multi_krum": RuleTraits(
+        lambda rule: max(2 * rule.byzantine + 3, rule.byzantine + rule.selected), reweighs=True, selects=True
+    ),
+    "geometric_median": RuleTraits(lambda _: 3, reweighs=True, treatment="reweighted"),
+    "centered_clipping": RuleTraits(lambda _: 3, reweighs=True, treatment="reweighted"),
+    "norm_clip": RuleTraits(lambda _: 1, clips=True),
+    "excess_filter": RuleTraits(lambda rule: 2 * rule.byzantine + 1, reweighs=True, selects=True),
+}
+_PLUGIN = RuleTraits(lambda _: 1, treatment="undisclosed")
+
+
+def get_traits(name: str) -> RuleTraits:
+    """Return the traits of a shipped rule, or else those of a plug-in."""
+    return _TRAITS.get("norm_clip" if name == CLIPPED_MEAN else name, _PLUGIN)
