@@ -1,0 +1,53 @@
+"""The program of a site on a machine. ``flobc site run`` checks its options, and then becomes this program."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import ArgumentParser
+from pathlib import Path
+
+from flobc.extras import exiting_without
+
+PROGRAM = "flobc-site"
+
+with exiting_without(PROGRAM, "services"):
+    from flobc.adapters.filesystem.site_requests import SiteFiles
+    from flobc.site.directory import SiteDirectory, load_document
+    from flobc.studies.federation import FederationFile
+    from flobc_site.sandbox import LocalRunner, compiling_kernels
+    from flobc_site.service import exiting_on_error, run_site
+
+
+def build_parser() -> ArgumentParser:
+    """Return the parser of the program's arguments."""
+    parser = ArgumentParser(PROGRAM, description="Run a site on this machine.")
+    parser.add_argument("--dir", required=True, type=Path, help="the site's directory")
+    parser.add_argument("--federation", required=True, type=Path, help="the federation's file")
+    parser.add_argument("--id", required=True, type=bytes.fromhex, help="the federation's id")
+    parser.add_argument("--metrics", default="", help="serve the site's metrics at this address")
+    return parser
+
+
+@exiting_on_error()
+def main() -> None:
+    """Run the site until SIGTERM or SIGINT."""
+    given = build_parser().parse_args()
+    directory = SiteDirectory(given.dir)
+    federation = load_document(FederationFile, given.federation)
+    secrets = (os.environ.get(name) for name in ("FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_KEY"))
+    runner = LocalRunner(directory, map(Path, filter(None, secrets)))
+    if directory.load_policy().sandbox == "none":
+        _warn("With sandbox: none, approved code can read the site's key and all its data sets.")
+    elif runner.sandbox_problem is not None:
+        _warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
+    with compiling_kernels():
+        run_site(directory, federation, given.id, runner, SiteFiles(directory.root), given.metrics)
+
+
+def _warn(sentence: str) -> None:
+    print(f"{PROGRAM}: warning: {sentence}", file=sys.stderr, flush=True)
+
+
+if __name__ == "__main__":
+    main()
