@@ -99,7 +99,8 @@ def test_the_explorer_names_a_site_that_failed(root):
     try:
         address = server.start("127.0.0.1:0")
         wait_until(lambda: explorer.index.height == 3, "the index")
-        assert "Only 4 of 5 trainers take part" in httpx.get(address).text
+        assert "1 thing to check" in httpx.get(address).text
+        assert "Only 4 of 5 trainers take part" in httpx.get(f"{address}/health").text
         assert httpx.get(f"{address}/trainers").text.count("with no update in any block") == 1
     finally:
         server.stop()
