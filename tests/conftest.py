@@ -8,7 +8,8 @@ from hypothesis import HealthCheck, settings
 
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
-from tests.support.skips import pytest_addoption, pytest_configure  # noqa: F401  the option --allowed-skips
+
+pytest_plugins = ["tests.support.costs", "tests.support.skips"]
 
 MARKED_FOLDERS = ("cluster", "e2e", "integration")
 HERE = Path(__file__).parent
@@ -27,7 +28,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if "kafka_address" in item.fixturenames:  # make test starts one broker, for its test of a whole system
             item.add_marker("slow")
     # here and not in addopts, where another -m would bring them in
-    for asked in ("soak", "cluster"):
+    for asked in ("cluster", "newest", "soak", "zoo"):
         if asked not in config.option.markexpr:
             left_out = [item for item in items if item.get_closest_marker(asked)]
             config.hook.pytest_deselected(items=left_out)

@@ -24,7 +24,7 @@ from tests.contract.conftest import CHUNK_SIZE, GENESIS_HEAD, name_model
 from tests.contract.test_block_store import build_chain
 from tests.contract.test_model_store import build_model
 from tests.support.freezing import frozen
-from tests.support.redis_server import read_or_skip
+from tests.support.programs import require_redis
 from tests.support.waiting import PATIENCE_S, finish, wait_until
 
 pytestmark = pytest.mark.integration
@@ -33,7 +33,8 @@ pytestmark = pytest.mark.integration
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[LocalServer]:
     """A server of the test's own, to do harm to."""
-    started = read_or_skip(lambda: start_redis(tmp_path / "redis"))
+    require_redis()
+    started = start_redis(tmp_path / "redis")
     yield started
     if started.pid is not None:
         os.kill(started.pid, signal.SIGCONT)

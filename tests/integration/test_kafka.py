@@ -21,8 +21,8 @@ from flobc.errors import TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ports.topics import Entry
-from tests.support.brokers import start_or_skip
 from tests.support.freezing import frozen
+from tests.support.programs import require_kafka
 from tests.support.topics import PATIENCE_S, append_all, append_one, keep_trying, read_entries
 from tests.support.waiting import NEVER_S, finish
 
@@ -30,7 +30,8 @@ from tests.support.waiting import NEVER_S, finish
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
     """A broker that these tests may kill; each leaves it running."""
-    kafka = start_or_skip(tmp_path_factory.mktemp("kafka"))
+    require_kafka()
+    kafka = start_kafka(tmp_path_factory.mktemp("kafka"))
     yield kafka
     kafka.stop()
     assert kafka.pid is None

@@ -18,6 +18,7 @@ from flobc.chain.local_system_directory import load_plan
 from flobc.cli.main import main
 from flobc.ops.load_test.measurement import MEASUREMENTS
 from flobc.ops.local.system import INVITATION
+from tests.support.programs import require_kafka, require_redis
 from tests.support.system import PATIENCE_S, WholeSystem, running, whole_system
 
 pytestmark = pytest.mark.slow
@@ -97,7 +98,9 @@ def test_a_load_test_and_its_going_on(tmp_path: Path, capsys: pytest.CaptureFixt
     plan, out = tmp_path / "plan.yaml", tmp_path / "out"
     plan.write_text(PLAN.replace("repeats: 1", "repeats: 2").replace("2, validators: 1", "2, validators: 2") + SYSTEM)
     command = ["ops", "load-test", str(plan), "--out", str(out), "--json", "--quiet"]
-    skip_without_servers(main(command), capsys)
+    require_kafka()
+    require_redis()
+    assert main(command) == 0
     data = json.loads(capsys.readouterr().out)
     assert [point["ratio"] for point in data["points"]] == ["1:1", "2:2"]
     assert data["conclusion"].startswith("At 2:2, ")
@@ -120,12 +123,6 @@ def test_a_load_test_and_its_going_on(tmp_path: Path, capsys: pytest.CaptureFixt
     assert again[0] == lines[0]
     assert len(again) == 4
     assert {path.name for path in out.glob("*.png")} == {"rounds.png", "throughput.png"}
-
-
-def skip_without_servers(code: int, capsys: pytest.CaptureFixture[str]) -> None:
-    if code == 2:
-        pytest.skip(capsys.readouterr().err)
-    assert code == 0
 
 
 def test_an_interrupted_load_test_leaves_a_system_as_it_was(tmp_path: Path) -> None:

@@ -10,11 +10,7 @@ import pytest
 
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.cli.main import main
-from flobc.config.directories import get_data_directory
-from flobc.errors import FlobcError
 from flobc.protocol.blocks import compute_header_digest
-from flobc.task_api.task import DataSource
-from flobc.tasks import get_task
 from tests.support.chain_replay import replay
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_heads_by_height
@@ -38,12 +34,8 @@ def test_ten_rounds_of_digits_end_with_one_head(scheme: str, tmp_path: Path) -> 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
-def test_ten_rounds_of_mnist_end_with_one_head(scheme: str, tmp_path: Path) -> None:
-    try:
-        get_task("mnist").load(DataSource(get_data_directory()))
-    except FlobcError as error:
-        pytest.skip(str(error))
-    run_rounds(tmp_path, ("--task", "mnist", "--sync", scheme, *MEMBERS))
+def test_ten_rounds_of_fashion_mnist_end_with_one_head(scheme: str, tmp_path: Path) -> None:
+    run_rounds(tmp_path, ("--task", "fashion-mnist", "--sync", scheme, *MEMBERS))
 
 
 def run_rounds(place: Path, options: Sequence[str]) -> None:

@@ -10,20 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.detached_processes import DetachedProcess, LocalServer
-from flobc.errors import UsageError
+from flobc.adapters.detached_processes import DetachedProcess
 from flobc.ops.local.kafka import start_kafka
+from tests.support.programs import require_kafka
 
 ADDRESS_VARIABLE = "FLOBC_TEST_KAFKA"
 """Names a Kafka that is there already, host:port, to run the tests on; they make topics of their own."""
-
-
-def start_or_skip(directory: Path) -> LocalServer:
-    """A broker of a test's own, which it may kill."""
-    try:
-        return start_kafka(directory)
-    except UsageError as error:
-        pytest.skip(str(error))
 
 
 @pytest.fixture(scope="session")
@@ -33,6 +25,7 @@ def kafka_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if given:
         yield given
         return
+    require_kafka()
     base = tmp_path_factory.getbasetemp()
     folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "shared-kafka"
     folder.mkdir(exist_ok=True)
@@ -40,7 +33,7 @@ def kafka_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with locked(folder):
         address = (folder / "address").read_text() if DetachedProcess("Kafka", folder / "pid", folder).pid else ""
         if not address:
-            address = start_or_skip(folder).address
+            address = start_kafka(folder).address
             (folder / "address").write_text(address)
             users.write_text("")
         users.write_text(users.read_text() + "x")

@@ -22,7 +22,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import RemoteProtocolError
 from flobc.ops.local import system as local_system
 from flobc.ops.local.free_ports import find_free_port
-from flobc.ops.local.kafka import find_runner, start_kafka
+from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.system import create_system
 from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Block
@@ -30,6 +30,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
 from tests.support.gated_task import GATES, closed_gate, list_waiting, task
+from tests.support.programs import require_kafka
 from tests.support.proxy import Proxy
 from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
 from tests.support.topics import keep_trying
@@ -139,8 +140,7 @@ def faulty_system(root: Path, **changes: Any) -> Iterator[FaultySystem]:
 
     ``changes`` replace settings of the run.
     """
-    if find_runner(root, 0).container:
-        pytest.skip("a container shows one port, and these tests need three")
+    require_kafka(in_container=False)
     gates = root.parent / "gates"
     gates.mkdir()
     proxies = {name: Proxy(f"127.0.0.1:{find_free_port()}", framed=True) for name in KAFKA_DETOURS}

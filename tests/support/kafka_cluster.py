@@ -7,12 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from flobc.adapters.detached_processes import DetachedProcess, is_port_open
-from flobc.errors import UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import find_runner
+from tests.support.programs import require_kafka
 
 _HOST = "127.0.0.1"
 _CLUSTER_ID = "Fthree-brokers-for-teA"
@@ -24,12 +22,8 @@ class KafkaCluster:
 
     def __init__(self, folder: Path, brokers: int) -> None:
         self.ports = [find_free_port(_HOST) for _ in range(brokers + 1)]
-        try:
-            self._runner = find_runner(folder, self.ports[0])
-        except UsageError as error:
-            pytest.skip(str(error))
-        if self._runner.container:
-            pytest.skip("several brokers need Java on this machine, and not in a container")
+        require_kafka(in_container=False)
+        self._runner = find_runner(folder, self.ports[0])
         self._folder = folder
         self.nodes = [
             DetachedProcess(f"Kafka {node}", folder / f"{node}.pid", folder / f"{node}.log")

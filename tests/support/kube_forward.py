@@ -11,7 +11,9 @@ import threading
 from http.server import BaseHTTPRequestHandler
 
 _MAGIC = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-_BINARY, _CLOSE = 0x82, 8
+_FINAL = 0x80
+_BINARY = 2
+_CLOSE = 8
 _PIECE_BYTES = 1 << 16
 
 
@@ -41,11 +43,12 @@ def _carry_answers(handler: BaseHTTPRequestHandler, server: socket.socket) -> No
     with contextlib.suppress(OSError, ValueError):
         while data := server.recv(_PIECE_BYTES):
             _send(handler, b"\x00" + data)
+        handler.wfile.write(bytes([_FINAL | _CLOSE, 0]))  # as the kubelet does when the pod's side has ended
 
 
 def _send(handler: BaseHTTPRequestHandler, data: bytes) -> None:
     length = bytes([len(data)]) if len(data) < 126 else b"\x7f" + struct.pack(">Q", len(data))
-    handler.wfile.write(bytes([_BINARY]) + length + data)
+    handler.wfile.write(bytes([_FINAL | _BINARY]) + length + data)
     handler.wfile.flush()
 
 

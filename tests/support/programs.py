@@ -1,7 +1,8 @@
-"""Servers that a test starts from a program on the PATH."""
+"""The programs that tests start. Only a program that is not installed skips a test; one that does not work fails it."""
 
 from __future__ import annotations
 
+import functools
 import os
 import shutil
 from collections.abc import Iterator
@@ -10,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.detached_processes import DetachedProcess, is_port_open
+from flobc.adapters.detached_processes import DetachedProcess, ask, is_port_open
+from flobc.ops.local.kafka import read_java_version
 
 _START_S = 30
 
@@ -22,6 +24,30 @@ def find_program(*names: str) -> str:
     if program is None:
         pytest.skip(f"There is no {' or '.join(names)} on the PATH.")
     return program
+
+
+def require_redis() -> None:
+    """Skip the test on a machine without Redis."""
+    find_program("redis-server", "valkey-server")
+
+
+def require_kafka(*, in_container: bool = True) -> None:
+    """Skip the test on a machine that cannot run Kafka, or that runs it in a container although the test cannot."""
+    if _has_docker():
+        if not in_container:
+            pytest.skip("Kafka runs in Docker here, and this test needs its process or several of its ports.")
+    elif not _has_java_and_maven():
+        pytest.skip("Kafka needs a running Docker engine, or Java 17 and Maven.")
+
+
+@functools.cache
+def _has_docker() -> bool:
+    return bool(ask("docker", "info", "--format", "{{.ServerVersion}}").strip())
+
+
+@functools.cache
+def _has_java_and_maven() -> bool:
+    return read_java_version() >= 17 and shutil.which("mvn") is not None
 
 
 @contextmanager

@@ -6,28 +6,18 @@ import fcntl
 import json
 import os
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from flobc.adapters.detached_processes import DetachedProcess, LocalServer
+from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings
-from flobc.errors import UsageError
 from flobc.ops.local.redis import start_redis
-
-
-def read_or_skip(start: Callable[[], LocalServer]) -> LocalServer:
-    """The server that ``start`` starts; where there is none to be had the test is skipped."""
-    try:
-        return start()
-    except UsageError as error:
-        if not str(error).startswith("There is no Redis here"):
-            raise
-        pytest.skip(str(error))
+from tests.support.programs import require_redis
 
 
 @contextmanager
@@ -52,7 +42,9 @@ def redis_address(tmp_path_factory: pytest.TempPathFactory, request: pytest.Fixt
     with _locked_users(directory) as users:
         if users["count"] == 0:
             given = os.environ.get("FLOBC_TEST_REDIS")  # a server that is there already
-            users["address"] = given or read_or_skip(lambda: start_redis(directory)).address
+            if not given:
+                require_redis()
+            users["address"] = given or start_redis(directory).address
         users["count"] += 1
         address = users["address"]
     yield address

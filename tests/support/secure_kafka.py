@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
 from kafka.admin import (
     ACL,
     ACLOperation,
@@ -24,10 +23,10 @@ from kafka.admin import (
 from flobc.adapters.detached_processes import LocalServer
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
-from flobc.errors import UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from tests.support.certificates import build_tls
+from tests.support.programs import require_kafka
 
 SCRIPT = Path(__file__).resolve().parents[2] / "docs" / "operate" / "security" / "kafka-acls.sh"
 SITE_SCRIPT = SCRIPT.with_name("kafka-site-acls.sh")
@@ -121,13 +120,8 @@ def start_secure_kafka(directory: Path, ca: Path, users: Sequence[str]) -> Secur
         name: value.replace("TLS_PORT", str(tls_port)).replace("STORE", str(store))
         for name, value in _PROPERTIES.items()
     }
-    try:
-        server = start_kafka(directory, port, more, scram)
-    except UsageError as error:
-        pytest.skip(str(error))
-    if server.container:
-        server.stop()
-        pytest.skip("a container shows one port, and these tests need two")
+    require_kafka(in_container=False)
+    server = start_kafka(directory, port, more, scram)
     return SecureKafka(server, f"127.0.0.1:{tls_port}", ca, passwords)
 
 

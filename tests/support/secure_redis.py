@@ -79,10 +79,6 @@ def start_secure_redis(directory: Path, ca: Path) -> SecureRedis:
 
     try:
         server.process.wait_until(is_ready, _START_S)
-    except FlobcError as error:
-        if "tls-port" in str(error):
-            pytest.skip(f"this redis-server was built without TLS: {error}")
-        raise
     finally:
         admin.close()
     return server

@@ -9,11 +9,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-import pytest
-
-from flobc.errors import UsageError
 from flobc.ops.local.free_ports import find_free_port
-from flobc.ops.local.kafka import NOTHING_MORE, find_runner, start_kafka
+from flobc.ops.local.kafka import NOTHING_MORE, start_kafka
+from tests.support.programs import require_kafka
 
 _HOST = "127.0.0.1"
 _PIECE_BYTES = 8_192
@@ -113,12 +111,8 @@ def kafka_behind(
         "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,FAR:PLAINTEXT",
         **settings,
     }
-    try:
-        if find_runner(directory, port).container:
-            pytest.skip("a second listener needs Java on this machine, and not in a container")
-        kafka = start_kafka(directory, more=more)
-    except UsageError as error:
-        pytest.skip(str(error))
+    require_kafka(in_container=False)
+    kafka = start_kafka(directory, more=more)
     try:
         yield kafka.address
     finally:

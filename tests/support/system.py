@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import statistics
 import time
 from collections import Counter
@@ -26,7 +25,7 @@ from flobc.chain.readers.remote_ledgers import SystemReader
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.main import main
-from flobc.errors import TransientError, UsageError
+from flobc.errors import TransientError
 from flobc.ops.local.kafka import find_runner
 from flobc.ops.local.system import start_system
 from flobc.ports.topics import get_topic_names
@@ -35,6 +34,7 @@ from flobc.protocol.consensus.state import ChainState, build_identity_key
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.voting import is_base_open
 from tests.support.freezing import frozen
+from tests.support.programs import require_kafka, require_redis
 
 PATIENCE_S = 120.0
 """For what must happen; a busy machine is not a failing test."""
@@ -279,14 +279,11 @@ def running(system: WholeSystem, start: Callable[[], None]) -> Iterator[None]:
     """Start a system, and stop it in the end; skips where there is no Kafka or Redis."""
     if os.environ.get("FLOBC_TEST_REDIS"):
         pytest.skip("These tests kill their Redis, and FLOBC_TEST_REDIS names one that is not theirs.")
+    require_kafka()
+    require_redis()
     try:
-        find_runner(system.root, 0)
-        if not (shutil.which("redis-server") or shutil.which("valkey-server")):
-            pytest.skip("There is no redis-server or valkey-server on the PATH.")
         start()
         yield
-    except UsageError as error:
-        pytest.skip(str(error))
     finally:
         if (system.root / "system.json").exists():
             system.down()

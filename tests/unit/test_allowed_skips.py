@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 from pathlib import Path
@@ -37,3 +38,14 @@ def test_each_unlisted_skip_is_printed_and_fails(
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert [line for line in done.stdout.splitlines() if line.startswith("test_")] == unlisted
     assert done.returncode == bool(unlisted), done.stdout + done.stderr
+
+
+def test_no_error_becomes_a_skip() -> None:
+    handlers = [
+        f"{path}:{node.lineno}"
+        for path in Path(__file__).parents[1].rglob("*.py")
+        if "skip(" in (text := path.read_text())
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.ExceptHandler) and "skip(" in ast.unparse(node)
+    ]
+    assert handlers == []

@@ -21,13 +21,7 @@ def resolve(requirements: str, *options: str) -> subprocess.CompletedProcess[str
     return subprocess.run(command, input=requirements, text=True, capture_output=True, timeout=300, check=False)
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _index() -> None:
-    actual = resolve("packaging")
-    if actual.returncode:
-        pytest.skip(f"no package index can be reached: {actual.stderr.strip()[-300:]}")
-
-
+@pytest.mark.newest
 @pytest.mark.parametrize("other", ["flwr", "flwr[simulation]", "nvflare", "transformers", "mlflow"])
 def test_installs_beside(other: str) -> None:
     """With the other library's newest version, because a resolver may otherwise hide a conflict behind an old one.

@@ -28,13 +28,13 @@ def test_a_dozen_models(name: str, tmp_path: Path) -> None:
     check(name, tmp_path)
 
 
-@pytest.mark.soak
+@pytest.mark.zoo
 @pytest.mark.parametrize("name", OTHERS)
 def test_all_other_models(name: str, tmp_path: Path) -> None:
     check(name, tmp_path)
 
 
-@pytest.mark.soak
+@pytest.mark.zoo
 @pytest.mark.parametrize("name", ZOO)
 def test_learns_as_plain_averaging(name: str) -> None:
     """The mean difference lies within its interval, or is too small to matter."""
