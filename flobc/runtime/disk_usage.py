@@ -1,6 +1,6 @@
 """Measures how full each store is, and predicts how many days are left until it is full.
 
-Theory of operation: once a minute, each service measures the disk of its own data. A ledger also measures Redis and
+Theory of operation: every 15 s, each service measures the disk of its own data. A ledger also measures Redis and
 Kafka's volumes. The last 30 days of these measurements are in a small file beside the data, so a restart loses nothing,
 and ``flobc status`` and ``flobc doctor`` can read them.
 
@@ -34,7 +34,8 @@ if TYPE_CHECKING:  # flobc status reads the records without the extra services
 
 FILE_NAME = "capacity"
 """Name of the file in a service's data directory that keeps its measurements."""
-MEASURE_MS = 60_000
+MEASURE_MS = 15_000
+"""As often as Prometheus usually scrapes. Updates of a large model fill a gigabyte in less than a minute."""
 DAY_S = 86_400
 HORIZON_DAYS = 30
 """How far measurements reach back, and so predictions ahead."""
@@ -131,7 +132,7 @@ class DiskUsageMonitor:
             self._tell(usage)
 
     def watch(self, loop: EventLoop, *measures: Callable[[], Iterable[Usage]]) -> None:
-        """Measure the disk of the data directory, and other stores, once a minute on a worker."""
+        """Measure the disk of the data directory, and other stores, every ``MEASURE_MS`` on a worker."""
 
         def look() -> None:
             for measure in (lambda: [measure_disk(self._directory)], *measures):

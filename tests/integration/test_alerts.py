@@ -1,13 +1,12 @@
 """Every alert fires by its own cause, and no longer when that is over: real services, servers and Prometheus.
 
 The rules are the chart's, with times a thirtieth as long. What is not caused here cannot fire unnoticed: the last test
-compares the causes with the rules.
+compares the causes with the rules. ``test_dashboards.py`` has the short form.
 """
 
 from __future__ import annotations
 
 import itertools
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -27,19 +26,10 @@ from tests.integration.test_dashboards import RULES, SERVED, publish_garbage
 from tests.support.faults import FaultySystem, faulty_system
 from tests.support.garbage import build_flood, inject
 from tests.support.moody_task import MOODS, in_mood, task
-from tests.support.prometheus import Prometheus, find_program, running_prometheus
+from tests.support.prometheus import Prometheus, find_program, running_prometheus, write_hastened
 
-pytestmark = pytest.mark.soak
-
-HASTE = 30
-SHORTEST_S = 2
-SHORTEST_RANGE_S = 10
-"""Prometheus reads once a second, and a rate needs some values."""
 PATIENCE_S = 600.0
-"""Ledgers measure their stores once a minute."""
-FEWER = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag_seconds > 1"}
-"""Seconds that stand in the rules as plain numbers."""
-SECONDS = {"s": 1, "m": 60, "h": 3600}
+"""Some alerts need the trend of several minutes."""
 TRAINERS, VALIDATORS = 4, 7
 """Seven validators, of which five must agree: one that is silent is another alert than two."""
 Cause = Callable[["Stage"], "Iterator[None]"]
@@ -90,33 +80,13 @@ class Stage:
         return [self.system.get_process(name).pid for name in names]
 
 
-def hasten(text: str) -> str:
-    """The same rules with shorter times."""
-
-    def shorten(seconds: float, minimum: float) -> str:
-        return f"{max(minimum, seconds / HASTE):.0f}s"
-
-    for given, wanted in FEWER.items():
-        text = text.replace(given, wanted)
-    text = re.sub(
-        r"\[(\d+)([smh])\]",
-        lambda found: f"[{shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_RANGE_S)}]",
-        text,
-    )
-    return re.sub(
-        r"for: (\d+)([smh])", lambda found: f"for: {shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_S)}", text
-    )
-
-
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     find_program("prometheus")
     folder = tmp_path_factory.mktemp("alerts")
     moods = folder / "moods"
     moods.mkdir()
-    rules = [folder / path.name for path in RULES]
-    for path, quick in zip(RULES, rules, strict=True):
-        quick.write_text(hasten(path.read_text()))
+    rules = write_hastened(RULES, folder)
     with pytest.MonkeyPatch.context() as patch, ExitStack() as closing:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")
         patch.setenv(MOODS, str(moods))
@@ -125,6 +95,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         labels = {"namespace": "here", "release": "tests"}
         jobs = {"trainer": [], "validator": [], "ledger": []}
         prometheus = closing.enter_context(running_prometheus(folder / "prometheus", jobs, labels, rules))
+        closing.enter_context(system.moving())
         system.wait_for_blocks(3)
         yield Stage(system, prometheus, moods)
 
@@ -363,6 +334,7 @@ def in_background(work: Callable[[], None], ending: threading.Event) -> Iterator
     thread.join()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("alert", CAUSES)
 def test_an_alert_fires_by_its_cause_and_ends_with_it(stage: Stage, alert: str) -> None:
     stage.wait_for(alert, fires=False)

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -30,7 +31,7 @@ from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
 from tests.support.boards import BOARDS, load_panels
 from tests.support.chart import CHART
-from tests.support.prometheus import Prometheus, find_program, running_prometheus
+from tests.support.prometheus import Prometheus, find_program, running_prometheus, write_hastened
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
 from tests.support.topics import append_all
 
@@ -38,7 +39,7 @@ pytestmark = pytest.mark.slow
 
 OPTIONS = (
     "--task",
-    "digits:softmax",
+    "tests.support.private_task:task",
     "--trainers",
     "3",
     "--validators",
@@ -51,6 +52,7 @@ PRIVATE = ("--dp-noise-multiplier", "0.1")  # one panel shows the epsilon that t
 VICTIM = "trainer-2"
 ROUNDS = 3
 ROLES = ("trainer", "validator", "ledger", "explorer")
+LABELS = {"namespace": "here", "release": "tests"}
 VARIABLES = {"$namespace": "here", "$release": "tests", "$__rate_interval": "30s"}
 SERVED = re.compile(r"serving metrics on (\S+?)\"")
 RULES = sorted((CHART / "files" / "rules").glob("*.yaml"))
@@ -68,8 +70,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
 @pytest.fixture(scope="module")
 def prometheus(system: WholeSystem, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
     targets = dict.fromkeys(ROLES, ())
-    labels = {"namespace": "here", "release": "tests"}
-    with running_prometheus(tmp_path_factory.mktemp("prometheus") / "server", targets, labels, RULES) as running:
+    with running_prometheus(tmp_path_factory.mktemp("prometheus") / "server", targets, LABELS, RULES) as running:
         system.wait_until("every target up", lambda: discover(system, running))
         yield running
 
@@ -255,13 +256,18 @@ def test_nobody_is_alarmed_by_a_healthy_system(system: WholeSystem, prometheus: 
     assert list_alerts(prometheus, "firing") == {"EvidenceRecorded"}
 
 
-@pytest.mark.parametrize(
-    ("name", "alerts"),
-    [("validator-3", {"TargetDown", "QuorumAtRisk"}), ("redis", {"RedisDown", "LedgerWriteErrors"})],
-)
-def test_what_is_killed_is_noticed(system: WholeSystem, prometheus: Prometheus, name: str, alerts: set[str]) -> None:
-    """These alerts wait some minutes before they fire; that they begin to wait is enough here."""
-    # on a busy machine a service may miss a second's reading, which is a TargetDown for that second
-    system.wait_until("calm", lambda: not alerts & list_alerts(prometheus, "pending", "firing"))
-    system.kill(name)
-    system.wait_until(f"{alerts}", lambda: alerts <= list_alerts(prometheus, "pending", "firing"))
+def test_alerts_fire_for_what_is_killed_and_end_when_it_is_back(system: WholeSystem, tmp_path: Path) -> None:
+    """The short form of ``test_alerts.py``. A second Prometheus has the chart's rules with shorter times."""
+    causes = {"validator-3": {"TargetDown", "QuorumAtRisk"}, "redis": {"RedisDown", "LedgerWriteErrors"}}
+    rules = write_hastened(RULES, tmp_path)
+    with running_prometheus(tmp_path / "server", dict.fromkeys(ROLES, ()), LABELS, rules) as prometheus:
+
+        def is_calm() -> bool:
+            return discover(system, prometheus) and not set.union(*causes.values()) & prometheus.list_firing()
+
+        system.wait_until("no alert", is_calm)
+        for name, alerts in causes.items():
+            system.kill(name)
+            system.wait_until(f"{alerts} fire", lambda alerts=alerts: alerts <= prometheus.list_firing())
+        system.restart()
+        system.wait_until("the alerts end", is_calm)

@@ -106,16 +106,18 @@ def test_each_page_can_be_read_by_everybody(system: WholeSystem, browser: Browse
     assert complaints == []
 
 
-def test_the_overview_follows_the_chain_by_itself(page: Page) -> None:
+def test_the_overview_follows_the_chain_by_itself(system: WholeSystem, page: Page) -> None:
     page.goto("/")
     expect(page.locator("#connection")).to_contain_text("Live")
     before = int(page.inner_text("#height"))
+    system.wait_for_blocks(2)
     page.wait_for_function("before => Number(document.getElementById('height').textContent) >= before + 2", arg=before)
     expect(page.locator("#rate")).not_to_have_text("-")
     # what somebody is on with the keyboard is not taken away
     link = page.locator("#live td a").first
     link.focus()
     held, name = int(page.inner_text("#height")), link.inner_text()
+    system.wait_for_blocks(3)
     page.wait_for_function(
         "async held => (await (await fetch('/blocks.csv')).text()).split('\\n').length > held + 3", arg=held
     )
@@ -255,6 +257,7 @@ def test_a_lost_ledger_and_a_lost_explorer_are_seen_and_so_is_their_return(syste
         assert held > 0
         system.restart()
         expect(page.locator("#connection.good")).to_contain_text("Live")
+        system.wait_for_blocks(1)
         page.wait_for_function("held => Number(document.getElementById('height').textContent) > held", arg=held)
 
 

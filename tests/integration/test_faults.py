@@ -25,7 +25,6 @@ from tests.support.faults import FaultySystem, faulty_system, is_running
 from tests.support.garbage import build_flood, build_nonsense, hurt, inject, read_real
 from tests.support.system import LEDGERS
 
-BASELINE_ROUNDS = 6
 MOVING_BLOCKS = 3
 """So many more blocks show that the chain has not merely finished what was under way."""
 OUTAGE_S = 60.0
@@ -37,7 +36,6 @@ _APPEND_BLOCK = re.compile(rb"EVALSHA\r.*:head\r.*:block:(\d+)\r", re.DOTALL)
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultySystem]:
     with faulty_system(tmp_path_factory.mktemp("faults") / "chain") as running:
         running.wait_for_blocks(MOVING_BLOCKS)
-        running.measure_rounds(BASELINE_ROUNDS)
         yield running
 
 
@@ -97,7 +95,7 @@ def test_a_validator_killed_between_keeping_its_seal_and_sending_it_sends_that_v
     with system.paused("validator-2"):
         system.wait_for_blocks(2)  # it may have sealed one that was not complete when it stopped
         proxy.stop_at(re.compile(begin_record(system, Seal, "validator-3") + b"(.{8})", re.DOTALL), through=False)
-        system.wait_until("a seal of validator-3 is on its way", proxy.stopped.is_set)
+        system.advance_until("a seal of validator-3 is on its way", proxy.stopped.is_set)
         system.kill("validator-3")
         proxy.heal()
         kept = system.load_seal("validator-3")
@@ -121,7 +119,7 @@ def test_all_ledgers_killed_between_a_step_and_its_head_go_on_from_there(system:
     system.kill("ledger-1")
     system.wait_for_blocks(2)  # until then, ledger-0 may be writing a head that ledger-1 has written already
     proxy.stop_at(_APPEND_BLOCK, through=False)
-    system.wait_until("ledger-0 writes a head", proxy.stopped.is_set)
+    system.advance_until("ledger-0 writes a head", proxy.stopped.is_set)
     system.kill("ledger-0")
     proxy.heal()
     assert proxy.found is not None
@@ -176,14 +174,14 @@ def test_a_validator_whose_disk_is_full_says_so_and_seals_when_there_is_room(sys
                 file.seek(length)
                 return b"Cannot store the seal" in file.read()
 
-        system.wait_until("it says that its disk is full", says_so)
+        system.advance_until("it says that its disk is full", says_so)
         kept = system.load_seal(name)
         system.report_recovery("disk full, blocks without its seals", system.wait_for_blocks(MOVING_BLOCKS))
         height = system.read_height()
         assert kept is not None
         assert system.load_seal(name) == kept
         disk.make_room()
-        seconds = system.wait_until("it seals again", lambda: (system.load_seal(name) or kept).height > height)
+        seconds = system.advance_until("it seals again", lambda: (system.load_seal(name) or kept).height > height)
         system.report_recovery("room again, next seal", seconds)
     finally:
         with system.paused(name):
@@ -264,7 +262,7 @@ def kill_in_upload(system: FaultySystem, name: str) -> UpdateHeader:
     pattern = re.compile(begin_record(system, UpdateHeader, name) + b"(.{8})(.{2})", re.DOTALL)
     while True:
         proxy.stop_at(pattern, through=True)
-        system.wait_until("an upload has begun", proxy.stopped.is_set)
+        system.advance_until("an upload has begun", proxy.stopped.is_set)
         system.kill(name)
         assert proxy.found is not None
         base_height, k = (int.from_bytes(part, "big") for part in proxy.found.groups())

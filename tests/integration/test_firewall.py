@@ -124,7 +124,7 @@ def test_a_trainer_makes_blocks_through_the_proxy_and_one_port(federation: Feder
     system = federation.system
     system.start("trainer", kafka=federation.kafka, ledgers=(federation.ledger,))
     log = system.get_process("ledger-0").log
-    system.wait_until("three blocks", lambda: "block 3 is certified" in log.read_text())
+    system.advance_until("three blocks", lambda: "block 3 is certified" in log.read_text())
     system.get_process("trainer-0").stop()
 
 

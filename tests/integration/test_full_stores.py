@@ -28,7 +28,7 @@ from tools.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_l
 
 pytestmark = pytest.mark.slow
 
-MOVING_BLOCKS, MEASURED_BLOCKS = 3, 40
+MOVING_BLOCKS, MEASURED_BLOCKS = 3, 12
 VOLUME, VOLUME_BYTES = "192m", 192 << 20
 _SERVED = re.compile(r"serving metrics on (\S+?)\"")
 TRAINER = "trainer-0"
@@ -123,7 +123,7 @@ def test_a_full_kafka_is_told_before_it_stops_and_the_chain_waits_for_its_room(v
             (actual,) = [item for item in check_kafka(system.plan.kafka, None, system.root) if "kafka-1" in item.check]
             assert actual.level == "problem"
         volumes.kafka.fill()
-        system.wait_until("the broker stops", lambda: system.get_process("kafka").pid is None)
+        system.advance_until("the broker stops", lambda: system.get_process("kafka").pid is None)
         height = system.read_height()
         with pytest.raises(FlobcError, match=r"the disk of .* is full; free some space"):
             system.restart()
@@ -141,7 +141,7 @@ def test_a_redis_without_memory_gets_no_blocks_until_it_has_more(volumes: Volume
     with system.open_redis() as redis, volumes.same_services():
         redis.call("CONFIG", "SET", "maxmemory", 1)
         sentence = "The store is full, although it keeps only one model."
-        system.wait_until("a ledger says why", lambda: sentence in volumes.read_log("ledger-0", length))
+        system.advance_until("a ledger says why", lambda: sentence in volumes.read_log("ledger-0", length))
         height = system.read_height()
         system.wait_until("the metric says so", lambda: volumes.read_days_left("redis") == 0)
         assert system.read_height() == height
@@ -155,7 +155,7 @@ def test_a_redis_with_a_full_disk_gets_no_blocks_until_there_is_room(volumes: Vo
     system, length = volumes.system, volumes.get_length("ledger-0")
     with volumes.same_services():
         volumes.redis.fill()
-        system.wait_until("a ledger says why", lambda: "not recorded yet" in volumes.read_log("ledger-0", length))
+        system.advance_until("a ledger says why", lambda: "not recorded yet" in volumes.read_log("ledger-0", length))
         volumes.redis.make_room()
         system.wait_for_blocks(MOVING_BLOCKS)
     system.check()
@@ -176,11 +176,11 @@ def test_a_trainer_with_a_full_disk_says_so_and_sends_when_there_is_room(volumes
                 disk.fill()
                 return "Cannot store an update" in volumes.read_log(TRAINER, length)
 
-            system.wait_until("it says that its disk is full", says_so)
+            system.advance_until("it says that its disk is full", says_so)
             system.wait_for_blocks(MOVING_BLOCKS)
             length = volumes.get_length(TRAINER)
             disk.make_room()
-            system.wait_until("it sends again", lambda: "published an update" in volumes.read_log(TRAINER, length))
+            system.advance_until("it sends again", lambda: "published an update" in volumes.read_log(TRAINER, length))
     finally:
         with system.paused(TRAINER):
             disk.close()

@@ -119,7 +119,7 @@ def test_an_invited_trainer_joins_a_running_chain_and_its_update_is_accepted(
 
     with stranger(system, key, invitation) as process:
         try:
-            system.wait_until("an accepted update of the newcomer", is_accepted)
+            system.advance_until("an accepted update of the newcomer", is_accepted)
         finally:
             ledger.close()
 
@@ -128,7 +128,7 @@ def test_trainers_join_until_the_invitation_is_used_up(system: WholeSystem, invi
     genesis = load_genesis(system.root)
     invited = load_invitation(invitation, genesis)
     updates = KafkaTopic(find_kafka(system.plan.kafka, "join"), get_topic_names(genesis)[1])
-    with updates, closing(LedgerClient(system.plan.ledgers)) as ledger:
+    with system.moving(), updates, closing(LedgerClient(system.plan.ledgers)) as ledger:
         for number in range(MAX_JOINS):
             join = build_join(genesis, create_key_file(system.root.parent / f"asks-{number}"), invited)
             if number < MAX_JOINS - 1:

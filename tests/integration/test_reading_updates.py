@@ -40,7 +40,8 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
             "--blocks",
             "1-2",
         ]
-        assert main([*grant, "--out", str(secrets)]) == 0
+        with system.moving():
+            assert main([*grant, "--out", str(secrets)]) == 0
         assert main(["chain", "export", place, "--out", export, "--quiet"]) == 0
         code, actual = verify_full(export)
         assert (code, actual["verified"]) == (3, False), "strangers read nothing"
@@ -50,7 +51,8 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
         assert "from 3 to" in str(actual["message"]), "the auditor reads these blocks, and no others"
 
         trainer = load_key_file(system.root / "nodes" / "trainer-0" / "key").public_key.hex()
-        assert main(["ops", "member", "forget", "--dir", place, "--trainer", trainer]) == 0
+        with system.moving():
+            assert main(["ops", "member", "forget", "--dir", place, "--trainer", trainer]) == 0
 
         def count_forgotten() -> int:
             capsys.readouterr()

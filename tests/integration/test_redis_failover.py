@@ -85,7 +85,7 @@ def test_a_chain_continues_on_a_replica_that_lacks_its_newest_blocks(
     servers: Replicated, kafka_address: str, tmp_path: Path
 ) -> None:
     options = ("--task", TASK, "--trainers", "1", "--validators", "1")
-    with external_system(tmp_path / "chain", options, kafka_address, servers.url) as system:
+    with external_system(tmp_path / "chain", options, kafka_address, servers.url) as system, system.moving():
         system.start("ledger", "validator", "trainer")
         services = system.list_service_ids()
         system.wait_for_height(2)

@@ -19,7 +19,6 @@ from flobc.cli.main import main
 from flobc.errors import TransientError
 from tests.support.system import TASK, TRAINERS, WholeSystem, whole_system
 
-BASELINE_ROUNDS = 8
 MOVING_BLOCKS = 3
 """So many more blocks show that the chain has not merely finished what was under way."""
 TRAINER_NAMES = tuple(f"trainer-{index}" for index in range(TRAINERS))
@@ -29,7 +28,6 @@ TRAINER_NAMES = tuple(f"trainer-{index}" for index in range(TRAINERS))
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
     with whole_system(tmp_path_factory.mktemp("system") / "chain") as running:
         running.wait_for_blocks(MOVING_BLOCKS)
-        running.measure_rounds(BASELINE_ROUNDS)
         yield running
 
 
@@ -55,7 +53,9 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
     system.up()
     assert system.list_processes() == before
     export = system.root / "growing.zip"
-    assert main(["chain", "export", place, "--out", str(export), "--readable", "--quiet"]) == 0
+    with system.moving():
+        system.wait_for_blocks(1)
+        assert main(["chain", "export", place, "--out", str(export), "--readable", "--quiet"]) == 0
     assert main(["verify", "--full", str(export), "--quiet"]) == 0
     capsys.readouterr()
 
@@ -112,7 +112,7 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tm
         "--barrier-only-at-timeout",
     )
     with whole_system(tmp_path / "chain", options, ledgers=1) as system, system.paused("trainer-0"):
-        system.wait_until("a round with only one update", waits_for_deadline)
+        system.advance_until("a round with only one update", waits_for_deadline)
         with system.paused("trainer-1"):
             ((height, _),) = system.wait_for_agreement()
     assert height > heights[-1]
@@ -121,7 +121,7 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tm
 @pytest.mark.soak
 @pytest.mark.parametrize("name", ["trainer-0", "validator-1", "ledger-0"])
 def test_the_chain_goes_on_without_a_killed_service_and_it_catches_up(system: WholeSystem, name: str) -> None:
-    system.kill(name)
+    system.kill_in_a_round(name)
     system.report_recovery(f"{name} killed, next blocks without it", system.wait_for_blocks(MOVING_BLOCKS))
     height = system.read_height()
     start_s = time.monotonic()
@@ -142,9 +142,9 @@ def test_a_validator_that_hangs_is_not_waited_for_and_catches_up(system: WholeSy
     system.check()
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_the_chain_survives_the_death_of_redis(system: WholeSystem) -> None:
-    system.kill("redis")
+    system.kill_in_a_round("redis")
     start_s = time.monotonic()
     system.restart()
     system.wait_for_blocks(MOVING_BLOCKS)
@@ -152,7 +152,7 @@ def test_the_chain_survives_the_death_of_redis(system: WholeSystem) -> None:
     system.check()
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_a_wiped_redis_is_filled_again_from_the_log(system: WholeSystem) -> None:
     with system.paused(*TRAINER_NAMES):
         before = system.wait_for_agreement()
@@ -162,8 +162,8 @@ def test_a_wiped_redis_is_filled_again_from_the_log(system: WholeSystem) -> None
         system.wait_for_height(before[0][0])
         system.report_recovery("redis wiped, every block there again", time.monotonic() - start_s)
         assert system.wait_for_agreement() == before
-    system.wait_for_blocks(MOVING_BLOCKS)
-    with system.open_redis() as redis:
+    with system.moving(), system.open_redis() as redis:
+        system.wait_for_blocks(MOVING_BLOCKS)
         redis.call("FLUSHALL")
     start_s = time.monotonic()
     system.wait_for_height(before[0][0] + 2 * MOVING_BLOCKS)
@@ -171,10 +171,10 @@ def test_a_wiped_redis_is_filled_again_from_the_log(system: WholeSystem) -> None
     system.check()
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_the_chain_survives_the_death_of_kafka(system: WholeSystem) -> None:
     before = system.list_processes()
-    system.kill("kafka")
+    system.kill_in_a_round("kafka")
     start_s = time.monotonic()
     system.restart()
     system.wait_for_blocks(2 * MOVING_BLOCKS)

@@ -32,8 +32,7 @@ def test_a_lost_system_continues_from_its_backup(tmp_path: Path, capsys: pytest.
         assert "is running" in capsys.readouterr().err
         assert not backup.exists()
 
-        for name in system.list_processes():
-            system.kill(name)
+        system.kill_in_a_round(*system.list_processes())
         assert main(["ops", "backup", "--dir", str(system.root), "--out", str(backup), "--json"]) == 0
         sealed = json.loads(capsys.readouterr().out)["sealed"]
         assert sealed >= 5

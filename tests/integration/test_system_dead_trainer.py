@@ -41,7 +41,7 @@ MEMBERS = (
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: str, tmp_path: Path) -> None:
     """SYNC-3, SYNC-4, SYNC-6, SYNC-7, SYNC-25."""
-    with whole_system(tmp_path / "chain", (*MEMBERS, "--sync", scheme), ledgers=1) as system:
+    with whole_system(tmp_path / "chain", (*MEMBERS, "--sync", scheme), ledgers=1) as system, system.moving():
         system.wait_for_height(WARM_UP + BASELINE_ROUNDS, LONG_S)
         median_s = statistics.median(list(read_rounds(system).values())[-BASELINE_ROUNDS:])
         killed_in = kill_in_a_round(system, median_s)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import time
 from collections import Counter
@@ -13,44 +14,37 @@ from tests.support.delivery_check import Deliveries, DeliveryStatus, read_delive
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_acknowledged
 
-UPDATES = 1_000
-TRAINERS = 8
 LEDGERS = 2
 LONGEST_DEATH_S = 2.0
 BLOCKS_BETWEEN_KILLS = 2
 LONG_S = 300.0
 OPTIONS = (
-    *(
-        "--task",
-        "tests.support.paced_task:quick",
-        "--trainers",
-        str(TRAINERS),
-        "--validators",
-        "4",
-        "--round-timeout",
-        "2s",
-    ),
-    *("--sync", "bap", "--majority-ratio", "60%", "--max-staleness", "6", "--max-updates-per-round", "1"),
+    *("--task", "tests.support.paced_task:quick", "--validators", "4", "--round-timeout", "2s", "--sync", "bap"),
+    *("--majority-ratio", "60%", "--max-staleness", "6", "--max-updates-per-round", "1"),
 )
 
 
-@pytest.mark.soak
 @pytest.mark.parametrize(
-    ("seed", "deaths", "max_at_once"),
-    [pytest.param(0, 20, 3, id="few kills"), pytest.param(1, 1_000, TRAINERS, id="1000 kills")],
+    ("seed", "trainers", "updates", "deaths", "max_at_once"),
+    [
+        pytest.param(0, 3, 40, 6, 2, id="short", marks=pytest.mark.slow),
+        pytest.param(0, 8, 1_000, 20, 3, id="few kills", marks=pytest.mark.soak),
+        pytest.param(1, 8, 1_000, 1_000, 8, id="1000 kills", marks=pytest.mark.soak),
+    ],
 )
 def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
-    seed: int, deaths: int, max_at_once: int, tmp_path: Path
+    seed: int, trainers: int, updates: int, deaths: int, max_at_once: int, tmp_path: Path
 ) -> None:
     """ROUND-2, ROUND-3, ROUND-9, ROUND-12, SYNC-11: what "vanished" means is written at ``DeliveryStatus``."""
-    with whole_system(tmp_path / "chain", OPTIONS, LEDGERS) as system:
-        kills = kill_until(system, UPDATES, deaths, max_at_once, random.Random(seed))
+    with whole_system(tmp_path / "chain", (*OPTIONS, "--trainers", str(trainers)), LEDGERS) as system, system.moving():
+        kills = kill_until(system, updates, deaths, max_at_once, random.Random(seed))
         system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
             deliveries = read_deliveries(system)
         system.check()
     statuses = judge_all(deliveries)
+    assert set(kills) == {"trainer", "validator", "ledger"}
     print(f"\nkilled: {dict(sorted(kills.items()))}")
     print(f"blocks: {deliveries.height}; headers in the topic: {len(deliveries.headers)}")
     print(
@@ -59,7 +53,7 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
     )
     print("decided: " + ", ".join(f"{count} {reason}" for reason, count in deliveries.count_reasons().items()))
     require_exactly_once(deliveries)
-    assert sum(statuses.values()) >= UPDATES
+    assert sum(statuses.values()) >= updates
     assert statuses[DeliveryStatus.VANISHED] == 0
     assert statuses[DeliveryStatus.OPEN] == 0
 
@@ -70,10 +64,11 @@ def kill_until(system: WholeSystem, updates: int, deaths: int, max_at_once: int,
     At most so many trainers at a time, and one of the others: of four validators one may be missing.
     """
     kills: Counter[str] = Counter()
-    trainers, others = system.list_names("trainer"), system.list_names("validator", "ledger")
+    trainers = system.list_names("trainer")
+    others = itertools.cycle([system.list_names(role) for role in ("validator", "ledger", "validator")])
     system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
     while count_acknowledged(system) < updates or kills.total() < deaths:
-        for name in [*rng.sample(trainers, rng.randint(0, max_at_once)), rng.choice(others)]:
+        for name in [*rng.sample(trainers, rng.randint(0, max_at_once)), rng.choice(next(others))]:
             system.kill(name)
             kills[name.partition("-")[0]] += 1
         time.sleep(rng.uniform(0, LONGEST_DEATH_S))  # how long it stays dead is what is tried here

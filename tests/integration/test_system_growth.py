@@ -43,7 +43,7 @@ SMALLEST_BYTES = {"disk": 20_000_000, "memory": 50_000_000}
 def test_disks_and_memory_are_flat_after_their_bounds(tmp_path: Path) -> None:
     rows: list[dict[str, float]] = []
     place = str(tmp_path / "archive")
-    with whole_system(tmp_path / "chain", OPTIONS, ledgers=1, explorer=True) as system:
+    with whole_system(tmp_path / "chain", OPTIONS, ledgers=1, explorer=True) as system, system.moving():
         start_s = time.monotonic()
         for number in range(1, SAMPLES + 1):
             system.wait_for_height(number * BLOCKS // SAMPLES, timeout_s=3600)

@@ -26,7 +26,7 @@ OPTIONS = (
 
 @pytest.mark.soak
 def test_memory_and_open_files_are_flat_over_two_hundred_rounds(tmp_path: Path) -> None:
-    with whole_system(tmp_path / "chain", OPTIONS, ledgers=2) as system:
+    with whole_system(tmp_path / "chain", OPTIONS, ledgers=2) as system, system.moving():
         system.wait_for_height(WARM_UP, LONG_S)
         before = system.list_processes()
         courses = watch(system, WARM_UP + ROUNDS)

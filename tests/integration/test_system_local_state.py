@@ -18,7 +18,7 @@ BLOCKS = 3
 
 def test_a_killed_trainer_continues_with_its_state_and_counts_each_round_once(tmp_path: Path) -> None:
     """Every block needs the only trainer, so its state must have every round."""
-    with whole_system(tmp_path / "chain", OPTIONS, ledgers=1) as system:
+    with whole_system(tmp_path / "chain", OPTIONS, ledgers=1) as system, system.moving():
         processes = []
         for number in range(3):
             if number:

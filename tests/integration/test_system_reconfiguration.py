@@ -32,7 +32,10 @@ Capture = pytest.CaptureFixture[str]
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
     """One chain for all tests. Each leaves it training, and none depends on what the others did."""
-    with whole_system(tmp_path_factory.mktemp("reconfiguration") / "chain", OPTIONS, 1, explorer=True) as running:
+    with (
+        whole_system(tmp_path_factory.mktemp("reconfiguration") / "chain", OPTIONS, 1, explorer=True) as running,
+        running.moving(),
+    ):
         running.wait_for_blocks(2)
         yield running
 

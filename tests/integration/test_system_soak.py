@@ -13,13 +13,12 @@ from tests.support.system import WholeSystem, whole_system
 FAULTS = 40
 CHECK_EVERY = 10
 LONGEST_PAUSE_S = 8.0
-BASELINE_ROUNDS = 8
 MOVING_BLOCKS = 3
 
 
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    with whole_system(tmp_path_factory.mktemp("soak") / "chain") as running:
+    with whole_system(tmp_path_factory.mktemp("soak") / "chain") as running, running.moving():
         yield running
 
 
@@ -28,7 +27,6 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
 def test_the_chain_goes_on_and_holds_after_every_fault_of_a_long_row(system: WholeSystem, seed: int) -> None:
     rng = random.Random(seed)
     system.wait_for_blocks(MOVING_BLOCKS)
-    system.measure_rounds(BASELINE_ROUNDS)
     for number in range(1, FAULTS + 1):
         fault = rng.choice((kill, kill, freeze, wipe))
         name = rng.choice(sorted(system.list_processes()))

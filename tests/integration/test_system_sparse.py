@@ -77,8 +77,7 @@ def test_a_rebuilt_ledger_lacks_the_state_of_the_optimizer(system: WholeSystem, 
 def test_kills_during_rounds_lose_no_residual_and_fork_nothing(system: WholeSystem) -> None:
     """AGG-15, AGG-52: trainers and validators go on with their residuals, and every step is recomputed."""
     for names in (("trainer-0", "validator-1"), ("ledger-0", "trainer-1"), system.list_names("validator", "trainer")):
-        for name in names:
-            system.kill(name)
+        system.kill_in_a_round(*names)
         system.restart()
         system.wait_for_blocks(MOVING_BLOCKS)
     report = system.check()

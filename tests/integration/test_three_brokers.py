@@ -23,17 +23,18 @@ from tests.support.system import OPTIONS
 from tests.support.topics import keep_trying
 
 pytestmark = pytest.mark.slow
+FAULTS = ("killed", "frozen", "restarted")
 NEW_BLOCKS = 3
 """One block may have been certified before a fault, and another begun. The third needs both topics again."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChartBrokers]:
     with chart_brokers(tmp_path_factory.mktemp("brokers")) as running:
         yield running
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def system(
     brokers: ChartBrokers, redis_address: str, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[ExternalSystem]:
@@ -81,7 +82,16 @@ def check_new_topic(settings: KafkaSettings) -> None:
     check_copies(settings, "later")
 
 
-def test_each_broker_is_killed_frozen_and_restarted_in_turn(brokers: ChartBrokers, system: ExternalSystem) -> None:
+@pytest.mark.parametrize(
+    "faults",
+    [
+        pytest.param(list(zip(FAULTS, (2, 1, 0), strict=True)), id="one fault each"),
+        pytest.param(list(itertools.product(FAULTS, range(3))), id="every fault each", marks=pytest.mark.soak),
+    ],
+)
+def test_brokers_are_killed_frozen_and_restarted_in_turn(
+    brokers: ChartBrokers, system: ExternalSystem, faults: list[tuple[str, int]]
+) -> None:
     """One test, so that all faults hit the same chain even if tests run in several processes."""
     settings = KafkaSettings(brokers.address)
     topics = get_topic_names(load_genesis(system.root))
@@ -90,8 +100,9 @@ def test_each_broker_is_killed_frozen_and_restarted_in_turn(brokers: ChartBroker
     services = system.list_service_ids()
     assert None not in services.values()
     certified: dict[int, bytes] = {}
-    for fault, index in itertools.product(("killed", "frozen", "restarted"), range(3)):
+    for fault, index in faults:
         brokers.wait_until_in_sync(*topics)
+        system.begin_rounds()
         height = system.read_height()
         certified[height] = read_digest(system, height)
         start_s = time.monotonic()
@@ -105,6 +116,7 @@ def test_each_broker_is_killed_frozen_and_restarted_in_turn(brokers: ChartBroker
     assert system.check().complete
 
     # CHAIN-21, CHAIN-22: all three lose their data in the middle of a round.
+    system.begin_rounds()
     brokers.delete_data()
     height = system.read_height()
     certified[height] = read_digest(system, height)

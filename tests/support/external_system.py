@@ -12,7 +12,8 @@ from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.ops.local.free_ports import find_free_port
-from flobc.ops.local.system import start_node
+from flobc.ops.local.launcher import stop_processes
+from flobc.ops.local.system import start_nodes
 from tests.support.system import WholeSystem
 
 _HOST = "127.0.0.1"
@@ -30,20 +31,16 @@ class ExternalSystem(WholeSystem):
 
     def start(self, *roles: str, **addresses: Any) -> None:
         """Start the services of these roles. ``addresses`` replace fields of the plan, for these services only."""
-        for role, index in self.plan.list_nodes():
-            if role in roles:
-                start_node(self.root, self._settings, replace(self.plan, **addresses), role, index)
+        plan = replace(self.plan, **addresses)
+        start_nodes(self.root, self._settings, plan, [node for node in self.plan.list_nodes() if node[0] in roles])
 
     def list_service_ids(self) -> dict[str, int | None]:
         """The process id of each service, or None if it has ended."""
         return {name: self.get_process(name).pid for name in self.list_names("ledger", "validator", "trainer")}
 
     def down(self) -> None:
-        processes = [self.get_process(name) for name in self.list_service_ids()]
-        for process in processes:
-            process.ask_to_end()
-        for process in processes:
-            process.stop(5)
+        with self.moving():
+            stop_processes([self.get_process(name) for name in self.list_service_ids()])
 
 
 @contextmanager

@@ -77,7 +77,7 @@ class FaultySystem(WholeSystem):
         assert pid is not None
         before = set(list_waiting(self._gates))
         with closed_gate(self._gates, pid):
-            self.wait_until(f"{name} scores", lambda: bool(set(list_waiting(self._gates)) - before))
+            self.advance_until(f"{name} scores", lambda: bool(set(list_waiting(self._gates)) - before))
             (worker,) = set(list_waiting(self._gates)) - before
             yield worker
 
@@ -103,7 +103,7 @@ class FaultySystem(WholeSystem):
                     return True
             return False
 
-        return self.wait_until(f"an update of {trainer} from {base} or later is accepted", is_accepted)
+        return self.advance_until(f"an update of {trainer} from {base} or later is accepted", is_accepted)
 
     def read_updates(self) -> list[UpdateHeader | UpdateChunk]:
         """Everything that the updates topic holds by now, in the order of each partition."""

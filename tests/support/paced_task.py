@@ -6,6 +6,7 @@ import time
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.task_api.task import Examples, TrainResult, TrainSettings, Vector
+from tests.support.round_gate import wait_for_round
 
 TRAINING_S = 0.3
 QUICK_S = 0.1
@@ -20,6 +21,7 @@ class PacedRegression(SoftmaxRegression):
         self._training_s = training_s
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        wait_for_round(settings.round)
         time.sleep(self._training_s)
         return super().train(vector, examples, settings, seed)
 

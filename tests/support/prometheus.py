@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 import time
@@ -24,6 +25,13 @@ from flobc.ops.local.free_ports import find_free_port
 HOST = "127.0.0.1"
 START_S = 60.0
 SCRAPE_INTERVAL = "1s"
+HASTE = 30
+SHORTEST_S = 2
+SHORTEST_RANGE_S = 10
+"""Prometheus reads once a second, and a rate needs some values."""
+FEWER = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag_seconds > 1"}
+"""Seconds that stand in the rules as plain numbers."""
+SECONDS = {"s": 1, "m": 60, "h": 3600}
 
 
 def find_program(name: str) -> str:
@@ -39,6 +47,31 @@ def run_promtool(*arguments: str) -> str:
     done = subprocess.run([find_program("promtool"), *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def hasten(text: str) -> str:
+    """The same rules with shorter times."""
+
+    def shorten(seconds: float, minimum: float) -> str:
+        return f"{max(minimum, seconds / HASTE):.0f}s"
+
+    for given, wanted in FEWER.items():
+        text = text.replace(given, wanted)
+    text = re.sub(
+        r"\[(\d+)([smh])\]",
+        lambda found: f"[{shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_RANGE_S)}]",
+        text,
+    )
+    return re.sub(
+        r"for: (\d+)([smh])", lambda found: f"for: {shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_S)}", text
+    )
+
+
+def write_hastened(rules: Sequence[Path], folder: Path) -> list[Path]:
+    """Copy files of rules into a folder, with times a thirtieth as long."""
+    for path in rules:
+        (folder / path.name).write_text(hasten(path.read_text()))
+    return [folder / path.name for path in rules]
 
 
 class Prometheus:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-import statistics
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -35,10 +34,12 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.voting import is_base_open
 from tests.support.freezing import frozen
 from tests.support.programs import require_kafka, require_redis
+from tests.support.round_gate import RoundGate
 
 PATIENCE_S = 120.0
 """For what must happen; a busy machine is not a failing test."""
-POLL_S = 0.05
+POLL_S = 0.2
+"""Most conditions open a connection. Asked four times as often, they take a fifth of a core."""
 RECEIVING_S = 1.0
 """Time for validators to read an update from Kafka. Until they have stored it, tests cannot see it."""
 TASK = "tests.support.paced_task:task"
@@ -60,7 +61,11 @@ _LAST_BYTES = 8_192
 
 
 class WholeSystem:
-    """What ``flobc up`` started in ``root``; services and servers go by the names of ``flobc status``."""
+    """What ``flobc up`` started in ``root``; services and servers go by the names of ``flobc status``.
+
+    With a task of ``paced_task.py``, the chain rests after block 1. It moves as far as ``wait_for_height`` asks, and
+    freely inside ``moving``.
+    """
 
     def __init__(
         self, root: Path, options: Sequence[str] = OPTIONS, ledgers: int = LEDGERS, explorer: bool = False
@@ -68,7 +73,8 @@ class WholeSystem:
         self.root = root
         self._explorer = explorer
         self._options, self._ledgers = options, ledgers
-        self.rounds_s: list[float] = []
+        self._gate = RoundGate(root)
+        self._gate.allow(1)
         self._checked = 0
 
     @property
@@ -93,7 +99,8 @@ class WholeSystem:
         )
 
     def down(self) -> None:
-        assert main(["down", "--dir", str(self.root), "--quiet"]) == 0
+        with self.moving():  # a trainer finishes its training before it ends
+            assert main(["down", "--dir", str(self.root), "--quiet"]) == 0
 
     def list_processes(self) -> dict[str, int | None]:
         return list_processes(self.root)
@@ -111,9 +118,30 @@ class WholeSystem:
         process.kill()
         assert self.get_process(name).pid is None
 
+    def begin_rounds(self) -> None:
+        """Return while the members work on a block, and have another one ahead."""
+        height = self.read_height()
+        self._gate.allow(height + 3)
+        self.wait_for_height(height + 1)
+
+    def kill_in_a_round(self, *names: str) -> None:
+        """End processes with kill -9 while the members work on a block."""
+        self.begin_rounds()
+        for name in names:
+            self.kill(name)
+
     def restart(self) -> None:
         """Start whatever does not run, and return when it is ready."""
         start_system(self.root, self._ledgers, lambda _: None)
+
+    @contextmanager
+    def moving(self) -> Iterator[None]:
+        """Let the chain move freely, for a command that waits for blocks or a fault that must hit a running round."""
+        with ExitStack() as ending:
+            if not self._gate.is_open():
+                self._gate.open()
+                ending.callback(self._gate.close)
+            yield
 
     @contextmanager
     def paused(self, *names: str) -> Iterator[None]:
@@ -171,24 +199,24 @@ class WholeSystem:
             time.sleep(POLL_S)
         return time.monotonic() - start_s
 
+    def advance_until(self, what: str, is_so: Callable[[], bool], timeout_s: float = PATIENCE_S) -> float:
+        """Like ``wait_until``, for a condition that needs more rounds."""
+        with self.moving():
+            return self.wait_until(what, is_so, timeout_s)
+
     def wait_for_height(self, height: int, timeout_s: float = PATIENCE_S) -> float:
+        self._gate.allow(height)
         return self.wait_until(f"block {height}", lambda: self.read_height() >= height, timeout_s)
 
     def wait_for_progress(self, name: str, height: int) -> float:
-        return self.wait_until(f"{name} at height {height}", lambda: self.read_progress(name) >= height)
+        return self.advance_until(f"{name} at height {height}", lambda: self.read_progress(name) >= height)
 
     def wait_for_blocks(self, count: int) -> float:
         """Wait until the chain has so many blocks more than now."""
         return self.wait_for_height(max(0, self.read_height()) + count)
 
-    def measure_rounds(self, count: int) -> None:
-        """Take the times between blocks while nobody hurts anything."""
-        for _ in range(count):
-            self.rounds_s.append(self.wait_for_blocks(1))
-
     def report_recovery(self, fault: str, seconds: float) -> None:
-        median_s = statistics.median(self.rounds_s)
-        print(f"recovery: {fault}: {seconds:.1f} s, {seconds / median_s:.1f} rounds of {median_s:.2f} s")
+        print(f"recovery: {fault}: {seconds:.1f} s")
 
     def check(self) -> VerifyReport:
         """Verify the whole chain, every model recomputed, while the trainers rest; nobody stands convicted."""

@@ -165,8 +165,7 @@ def start_system(
         f"{show_count(len(plan.ledgers), 'ledger')}, {show_count(len(plan.validators), 'validator')}, "
         f"{show_count(plan.trainers, 'trainer')} ..."
     )
-    nodes = sorted(plan.list_nodes(), key=lambda node: node[0] == "trainer")  # last, so that only they get torch
-    start_together([_build_launch(root, settings, plan, *node) for node in nodes], genesis)
+    start_nodes(root, settings, plan, plan.list_nodes())
     _wait_until_ready(root, plan)
     return plan
 
@@ -176,6 +175,12 @@ def save_names(root: Path, plan: SystemPlan) -> None:
     paths = {index: root / "nodes" / f"trainer-{index}" / "key" for index in range(plan.trainers)}
     names = {load_key_file(path).public_key.hex(): f"trainer {at}" for at, path in paths.items() if path.exists()}
     write_atomically(root / NAMES, [json.dumps(names, indent=2).encode()])
+
+
+def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes: Sequence[tuple[str, int]]) -> None:
+    """Start those of the services, given as role and index, that do not run. Do not wait until they are ready."""
+    ordered = sorted(nodes, key=lambda node: node[0] == "trainer")  # last, so that only they get torch
+    start_together([_build_launch(root, settings, plan, *node) for node in ordered], load_genesis(root))
 
 
 def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> None:
