@@ -3,7 +3,10 @@
 # VENV=DIR uses an environment of your own, which is then left as it is.
 VENV ?= .venv
 PYTHON ?= python3
-WORKERS ?= 2
+# The number of processes that run tests. The defaults are for two cores.
+WORKERS ?=
+# SKIPS=FILE fails on each skipped test that the file does not list, and prints what the test files cost.
+SKIPS ?=
 ARGS ?=
 TAG ?= 0.1.0
 TRAINERS ?= 6
@@ -14,12 +17,12 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer site,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-all test-base test-lowest test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-newest soak zoo e2e-cluster release-check cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
-	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-all, test-flower, soak, bench and bench-wide-area"
+	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-slow, test-flower, soak, bench and bench-wide-area"
 
 setup: ## make or repair .venv (the other targets do it by themselves)
 	@command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }
@@ -39,15 +42,16 @@ kafka: $(READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="
 
 # One thread per library call, because the tests' processes already fill the cores. Bytecode is always cached: tests
 # start hundreds of processes, and each would compile FLoBC again.
-PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n $(WORKERS)
+PYTEST_OPTIONS = $(if $(SKIPS),--allowed-skips=$(SKIPS) --costs=build/costs/$@.tsv) $(ARGS)
+PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest
 
 # worksteal gives each process whole files, so fixtures are built once, and neither process idles at the end.
-test: $(READY) ## the quick tests, about 4 minutes on 2 cores: make test ARGS="tests/unit -x"
-	@$(PYTEST) --dist worksteal -m "not slow" --hypothesis-profile quick $(ARGS)
+test: $(READY) ## the quick tests, about 3 minutes on 2 cores: make test ARGS="tests/unit -x"
+	@$(PYTEST) -n $(or $(WORKERS),2) --dist worksteal -m "not slow" --hypothesis-profile quick $(PYTEST_OPTIONS)
 
-# loadfile starts the servers of a file once. By default, both processes would share the last files, which have most.
-test-all: $(READY) ## every test that CI runs, with four times as many random examples
-	@$(PYTEST) --dist loadfile --no-loadscope-reorder $(ARGS)
+# loadfile starts the servers of a file once. These tests often wait for a server, so two cores need three processes.
+test-slow: $(READY) ## the other tests that CI runs, and all properties with four times as many random examples
+	@$(PYTEST) -n $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder -m "slow or hypothesis" $(PYTEST_OPTIONS)
 
 test-base: $(READY) ## build the wheel and use it in an empty folder; ARGS="--out dist" keeps it
 	@$(BIN)/python -m tools.check_base $(ARGS)
@@ -65,12 +69,21 @@ $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
 	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/frameworks/test_flower.py $(ARGS)
 
-soak: $(READY) ## hurt a whole system again and again, and try the long tutorials and the zoo: about two hours
+test-newest: $(READY) ## whether FLoBC installs beside the newest releases of other libraries
+	@$(PYTEST) -m newest tests/unit/test_installation.py $(PYTEST_OPTIONS)
+
+soak: $(READY) ## the long forms of the fault tests and tutorials, for hours; FILES=... chooses test files
+	@$(PYTEST) -s -o faulthandler_timeout=10800 -m soak $(or $(FILES),tests/e2e tests/integration tests/property) $(PYTEST_OPTIONS)
+
+zoo: $(READY) ## train every model of docs/reference/tested-models.md; installs their libraries
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt
-	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=10800 -m soak tests/e2e tests/integration tests/property tests/zoo $(ARGS)
+	@$(PYTEST) -s -o faulthandler_timeout=10800 -m zoo tests/zoo $(PYTEST_OPTIONS)
 
 e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/development/test-cluster.md)
-	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=1800 -m cluster tests/cluster $(ARGS)
+	@$(PYTEST) -s -o faulthandler_timeout=1800 -m cluster $(or $(FILES),tests/cluster) $(PYTEST_OPTIONS)
+
+release-check: $(READY) ## every check that exists; resumes after the parts that have passed; PARTS="soak zoo" chooses
+	@$(BIN)/python -m tools.release_check $(PARTS)
 
 cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba
 	@PYTHONPATH=. $(BIN)/python -m tests.support.cluster.binaries

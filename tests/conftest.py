@@ -1,7 +1,7 @@
-"""Markers by folder, whole-system tests last, and hypothesis without wall-clock deadlines."""
+"""Markers by folder, long tests first, and hypothesis without wall-clock deadlines."""
 
 import gc
-from pathlib import Path
+from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -12,7 +12,7 @@ from tests.support.redis_server import redis_address  # noqa: F401  a fixture fo
 pytest_plugins = ["tests.support.costs", "tests.support.skips"]
 
 MARKED_FOLDERS = ("cluster", "e2e", "integration")
-HERE = Path(__file__).parent
+LONGEST_FIRST = {"integration": 0, "e2e": 1, "zoo": 2}
 
 # a busy machine is not a failing property
 settings.register_profile("flobc", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -20,9 +20,24 @@ settings.register_profile("quick", settings.get_profile("flobc"), max_examples=2
 settings.load_profile("flobc")
 
 
+def get_folder(item: pytest.Item) -> str:
+    return item.nodeid.split("/")[1]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from modules and collected tests: each full collection would visit them all."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
-        folder = item.path.relative_to(HERE).parts[0]
+        folder = get_folder(item)
         if folder in MARKED_FOLDERS:
             item.add_marker(folder)
         if "kafka_address" in item.fixturenames:  # make test starts one broker, for its test of a whole system
@@ -33,10 +48,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             left_out = [item for item in items if item.get_closest_marker(asked)]
             config.hook.pytest_deselected(items=left_out)
             items[:] = [item for item in items if not item.get_closest_marker(asked)]
-    items.sort(key=lambda item: item.path.relative_to(HERE).parts[0] in MARKED_FOLDERS)
-
-
-def pytest_collection_finish() -> None:
-    """Keep the garbage collector away from modules and collected tests: each full collection would visit them all."""
-    gc.collect()
-    gc.freeze()
+    # A file with real servers takes minutes. If it began last, the other processes would wait for it.
+    items.sort(key=lambda item: LONGEST_FIRST.get(get_folder(item), len(LONGEST_FIRST)))

@@ -20,9 +20,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: >-
-          apt-get update && apt-get install -y --no-install-recommends default-jre-headless maven redis-server haproxy
-          tinyproxy-bin prometheus chromium openssl bubblewrap dataset-fashion-mnist
+      - run: bash .ci/install
       - run: make release-check PARTS="${{ matrix.parts }}"
       - if: failure()
         run: find build -name '*.log' -exec tail -v -n 200 {} +

@@ -51,20 +51,24 @@ def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
     assert min(risks["yes"]) > sorted(risks["no"])[len(risks["no"]) // 2]
 
 
-@pytest.mark.soak  # up to ten minutes of fine-tuning; test_pretrained.py takes the same path with little data
-def test_a_table_of_texts_becomes_a_pipeline(tmp_path):
-    outcomes = follow(list_commands("texts"), tmp_path)
-    assert read_metric(find_outcome(outcomes, "flobc run"), "accuracy") > 0.85
+@pytest.mark.parametrize(
+    ("rounds", "steps", "accuracy"), [(1, 20, 0.7), pytest.param(3, 60, 0.85, marks=pytest.mark.soak)]
+)
+def test_a_table_of_texts_becomes_a_pipeline(tmp_path, rounds, steps, accuracy):
+    outcomes = follow(shorten("texts", rounds, steps), tmp_path)
+    assert read_metric(find_outcome(outcomes, "flobc run"), "accuracy") > accuracy  # 0.25 by chance
     answers = ast.literal_eval(outcomes[-1].output.splitlines()[-1])
     assert [answer["label"] for answer in answers] == ["games", "science"]
 
 
-@pytest.mark.soak  # up to ten minutes of fine-tuning; test_pretrained.py takes the same path with little data
-def test_a_folder_of_images_becomes_a_classifier(tmp_path):
+@pytest.mark.parametrize(
+    ("rounds", "steps", "accuracy", "right"), [(1, 15, 0.45, 4), pytest.param(3, 60, 0.82, 6, marks=pytest.mark.soak)]
+)
+def test_a_folder_of_images_becomes_a_classifier(tmp_path, rounds, steps, accuracy, right):
     faulthandler.cancel_dump_traceback_later()  # after five minutes, pytest would report the training as a hang
-    outcomes = follow(shorten("images", 3, 60), tmp_path)
+    outcomes = follow(shorten("images", rounds, steps), tmp_path)
     run = find_outcome(outcomes, "flobc run")
-    assert read_metric(run, "accuracy") > 0.82
+    assert read_metric(run, "accuracy") > accuracy  # 0.1 by chance
     rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
     assert len(rows) == 10
-    assert sum(row["file"] == f"{row['predicted class']}.png" for row in rows) >= 6
+    assert sum(row["file"] == f"{row['predicted class']}.png" for row in rows) >= right

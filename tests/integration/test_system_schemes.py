@@ -25,11 +25,15 @@ LONG_S = 400.0
 
 
 @pytest.mark.parametrize(
-    "scheme", [pytest.param("bsp", marks=pytest.mark.soak), pytest.param("ssp", marks=pytest.mark.soak), "bap"]
+    ("task", "scheme"),
+    [
+        ("tests.support.paced_task:quick", "bap"),
+        *(pytest.param("digits", scheme, marks=pytest.mark.soak) for scheme in ("bsp", "ssp", "bap")),
+    ],
 )
-def test_ten_rounds_of_digits_end_with_one_head(scheme: str, tmp_path: Path) -> None:
+def test_ten_rounds_end_with_one_head(task: str, scheme: str, tmp_path: Path) -> None:
     """CHAIN-10, ROUND-15, ROUND-16: whoever reads the log has the same chain, as processes or in one."""
-    run_rounds(tmp_path, ("--task", "digits", "--sync", scheme, *MEMBERS))
+    run_rounds(tmp_path, ("--task", task, "--sync", scheme, *MEMBERS))
 
 
 @pytest.mark.soak

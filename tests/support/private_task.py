@@ -10,8 +10,8 @@ import numpy as np
 from examples.numpy_task import SoftmaxRegression, _predict
 from flobc.task_api.task import Examples, Vector
 
-STEP_S = 0.04
-"""About one block a second, which leaves a small machine time for everything else."""
+STEP_S = 0.1
+"""A pace that leaves a small machine time for everything else."""
 
 
 class PrivateRegression(SoftmaxRegression):

@@ -1,4 +1,4 @@
-"""Lets ``make test`` run some cases of a parametrized test, and ``make test-all`` all of them."""
+"""Lets ``make test`` run some cases of a parametrized test, and ``make test-slow`` the others."""
 
 from __future__ import annotations
 

@@ -153,7 +153,7 @@ Each model below is a tiny configuration of a public package. Three trainers tra
 certify, with {seeds} seeds. Beside it stands plain federated averaging: a script of ordinary torch with the same first
 model, shards and number of steps. The last column is the mean of the paired differences with its 95 % interval.
 
-`make soak` also checks each of them: one, two and three workers make the same chain, the chain verifies from its
+`make zoo` also checks each of them: one, two and three workers make the same chain, the chain verifies from its
 genesis on, and the exported model loads strictly into the plain module and scores the same.
 
 `python -m tests.zoo.measuring` writes this page. The models are in `tests/zoo/architectures.py`, and serve as examples
