@@ -243,7 +243,7 @@ Use this page to plan the disks, memory and bandwidth of each role.
 `make docs` generates this page from the formulas in `tools/sizing.py`; do not edit it. Tests compare the formulas with
 real chains and servers.
 
-How much disk, memory and network each node of a role needs. Give each store **twice** the disk or memory in this table:
+Give each store **twice** the disk or memory in this table:
 then a store that has reached its bound never triggers the alert [StoreFillsSoon](runbooks/StoreFillsSoon.md). The chart
 lets Redis use half of its container's memory, so `redis.bundled.resources.limits.memory` must be **four times** the
 memory in this table.

@@ -251,7 +251,7 @@ class RunResult:
         """One row for each trigger of a ``TriggerTask``: ``trigger``, ``target``, ``unmarked`` and ``marked``.
 
         The last two are the shares of other classes' validation examples that the last model assigns to the target,
-        without and with the trigger (`flobc docs threat-model backdoors`).
+        without and with the trigger (`flobc docs backdoors`).
         """
         return [asdict(result) for result in self._trigger_results]
 

@@ -245,7 +245,7 @@ class AdvisingTask(Protocol):
 
 @dataclass(frozen=True)
 class Trigger:
-    """A mark with which a backdoor may make a classifier choose a certain class (`flobc docs threat-model backdoors`).
+    """A mark with which a backdoor may make a classifier choose a certain class (`flobc docs backdoors`).
 
     **Source**: BadNets, Gu, Dolan-Gavitt and Garg (arXiv 1708.06733).
 

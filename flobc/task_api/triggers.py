@@ -1,4 +1,4 @@
-"""Test a model for backdoors whose triggers a validator knows (`flobc docs threat-model backdoors`).
+"""Test a model for backdoors whose triggers a validator knows (`flobc docs backdoors`).
 
 **Theory of operation.** A *probe* holds examples of all classes but a trigger's target, once as they are and once with
 the trigger. Both copies are labelled with the target, so the task's accuracy on them is the share that the model
@@ -127,7 +127,7 @@ def describe_backdoors(results: Sequence[TriggerResult]) -> dict[str, str]:
     return {
         item.trigger: f"The model may have a backdoor: with the trigger {item.trigger}, it assigns {item.marked:.0%} "
         f"of other classes' examples to the class {item.target}, and {item.unmarked:.0%} without. Use a model from "
-        "before this began, and see `flobc docs threat-model backdoors`."
+        "before this began, and see `flobc docs backdoors`."
         for item in results
         if item.effect >= SUSPICIOUS_EFFECT
     }
