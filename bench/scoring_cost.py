@@ -28,7 +28,7 @@ def measure(trainers: int, rounds: int) -> dict[str, float]:
     from torch import nn  # noqa: PLC0415
 
     import flobc  # noqa: PLC0415
-    from flobc.node.scorer import LocalScorer  # noqa: PLC0415
+    from flobc.node.validator_jobs import LocalScorer  # noqa: PLC0415
 
     def build_model() -> nn.Module:
         layers = nn.Conv2d(1, 16, 3), nn.ReLU(), nn.Conv2d(16, 32, 3), nn.ReLU(), nn.MaxPool2d(2)

@@ -16,8 +16,8 @@ from flobc.attacks.search_space import SearchRange, SearchSpace
 from flobc.config.attack_notation import AttackSpec, choose_attackers
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.node.chain_followers import Appender
-from flobc.node.scorer import Scorer
 from flobc.node.seeds import derive_bits
+from flobc.node.validator_jobs import Scorer
 from flobc.ports.scheduler import Scheduler
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.blocks import Header

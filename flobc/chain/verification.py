@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from flobc.chain.block_checks import damage_breaks, require_body, require_model_digest, require_same, require_template
-from flobc.chain.privacy_budget import compute_spending, read_spending
+from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
 from flobc.errors import DataError, IncompleteError, VerificationError

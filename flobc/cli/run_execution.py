@@ -17,7 +17,7 @@ from flobc.analysis.site_table import build_site_table, save_site_table
 from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.privacy_budget import compute_spending, describe_spending
+from flobc.chain.privacy_spent import compute_spending, describe_spending
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import (
     find_holder,

@@ -21,7 +21,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from flobc.errors import FlobcError, TransientError, VerificationError
 from flobc.explorer.live_indexer import encode_event
-from flobc.explorer.pages import Pages, is_own_page
+from flobc.explorer.request_handlers import Pages, is_own_page
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import HERE
 from flobc.explorer.training_page import TrainingPages

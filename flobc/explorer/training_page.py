@@ -18,7 +18,7 @@ from starlette.responses import HTMLResponse, Response, StreamingResponse
 
 from flobc.analysis.site_table import load_site_table
 from flobc.errors import DataError
-from flobc.explorer.pages import is_own_page, read_height
+from flobc.explorer.request_handlers import is_own_page, read_height
 from flobc.explorer.sqlite_index import Row
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import Point, Series, draw_chart

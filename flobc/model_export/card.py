@@ -13,7 +13,7 @@ from flobc.analysis.absences import read_attendance
 from flobc.analysis.contribution import build_card_section
 from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import Annotations, StudySummary
-from flobc.chain.privacy_budget import read_spending
+from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_figures
 from flobc.data.task_uri import PREFIX, parse_data_name

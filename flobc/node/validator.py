@@ -26,7 +26,7 @@ from typing import TypeVar
 from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
 from flobc.node.chain_followers import Environment, LogFollower
 from flobc.node.payload_encryption import ReadingStores
-from flobc.node.scorer import Scorer
+from flobc.node.validator_jobs import Scorer
 from flobc.ports.stores import SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten

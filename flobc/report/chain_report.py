@@ -17,7 +17,7 @@ from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.analysis.sample_masks import SampleMasks, load_masks
 from flobc.analysis.site_table import SiteTable, load_site_table
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.privacy_budget import compute_spending
+from flobc.chain.privacy_spent import compute_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
 from flobc.chain.summary import (

@@ -21,7 +21,7 @@ from flobc.protocol.messages import Join
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.sync_schemes import SyncParams
-from flobc.runtime.metrics import count_notices
+from flobc.runtime.chain_metrics import count_notices
 
 FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""

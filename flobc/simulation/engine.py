@@ -34,9 +34,9 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
-from flobc.node.scorer import LocalScorer
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.node.validator import ValidatorNode
+from flobc.node.validator_jobs import LocalScorer
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler

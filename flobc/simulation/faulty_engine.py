@@ -17,8 +17,8 @@ from flobc.attacks.registry import parse_validator_attack
 from flobc.chain.seeded_keys import derive_identity, derive_operator
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
-from flobc.node.scorer import Scorer
 from flobc.node.validator import ValidatorNode
+from flobc.node.validator_jobs import Scorer
 from flobc.protocol.configuration import Configuration, Plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity

@@ -7,8 +7,8 @@ import itertools
 from dataclasses import dataclass
 
 from flobc.node.chain_followers import LiveFollower
-from flobc.node.scorer import LocalScorer
 from flobc.node.validator import ValidatorNode
+from flobc.node.validator_jobs import LocalScorer
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import Presence, UpdateHeader

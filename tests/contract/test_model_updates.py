@@ -18,7 +18,7 @@ from flobc.adapters.grpc.servicers import MAX_OLDER_MODELS
 from flobc.adapters.memory_stores import MemoryPayloads
 from flobc.chain.model_history import ModelHistory
 from flobc.errors import DataError
-from flobc.node.model_updates import ModelUpdater
+from flobc.node.model_download import ModelUpdater
 from flobc.ports.ledger_client import MAX_PAGE
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest

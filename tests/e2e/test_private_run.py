@@ -9,7 +9,7 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.chain.privacy_budget import compute_spending, read_spending
+from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import open_chain
 from flobc.chain.round_observers import Observer
 from flobc.cli.main import main

@@ -19,7 +19,7 @@ import pytest
 import flobc.simulation.simulate as simulation
 from flobc import run
 from flobc.errors import DataError, FlobcError
-from flobc.node.scorer import LocalScorer
+from flobc.node.validator_jobs import LocalScorer
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import run_simulation
 from flobc.simulation.task_workers import TaskInProcesses

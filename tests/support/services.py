@@ -24,11 +24,11 @@ from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.model_updates import ModelUpdater
+from flobc.node.model_download import ModelUpdater
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels
-from flobc.node.scorer import LocalScorer
 from flobc.node.trainer import TrainerContext, TrainerSpec
+from flobc.node.validator_jobs import LocalScorer
 from flobc.ports.telemetry import NO_TRACES, Meter, Tracer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
@@ -37,9 +37,9 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader, read_record
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.runtime.chain_metrics import StopHeight
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.log_start_position import Snapshots, Start, find_validator_start
-from flobc.runtime.metrics import StopHeight
 from flobc.runtime.study_guard import ServiceChain
 from flobc.tasks import get_task
 from flobc_ledger.pruning import Pruner

@@ -17,7 +17,7 @@ Kind = Literal["counter", "gauge", "histogram"]
 class Metric:
     """One metric. Names and units follow Prometheus's conventions: base units, and ``_total`` for counters.
 
-    Labels have few values. Only ``validator`` and ``trainer`` may have many, and ``flobc.runtime.metrics`` limits
+    Labels have few values. Only ``validator`` and ``trainer`` may have many, and ``flobc.runtime.chain_metrics`` limits
     these. An update is never a label. ``job`` and ``instance`` are set by Prometheus itself.
     """
 

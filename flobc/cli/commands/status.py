@@ -13,7 +13,7 @@ from flobc.analysis.problem_notices import Notice, describe_notice, list_sentenc
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import Annotations, find_last_height
-from flobc.chain.privacy_budget import describe_spending, read_spending
+from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
 from flobc.chain.summary import read_figures
 from flobc.cli.chain_location import ChainLocation, chain_argument

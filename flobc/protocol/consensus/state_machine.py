@@ -41,7 +41,7 @@ from flobc.protocol.consensus.key_rotation import apply_reading_key
 from flobc.protocol.consensus.log_recovery import apply_recovery_piece
 from flobc.protocol.consensus.presence import GRACE_STEP, apply_grace_timeout, apply_presence
 from flobc.protocol.consensus.reconfiguration import apply_approve
-from flobc.protocol.consensus.round_closing import close_if_due
+from flobc.protocol.consensus.round_decisions import close_if_due
 from flobc.protocol.consensus.scoring_phase import apply_assessment, apply_scoring_timeout
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.consensus.voting import apply_vote_batch

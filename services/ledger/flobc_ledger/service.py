@@ -32,10 +32,10 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
+from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, announce_chain, count_fetched
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.log_start_position import Start
-from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain, count_fetched
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids

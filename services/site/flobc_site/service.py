@@ -28,7 +28,8 @@ from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.encoding import decode, encode
 from flobc.runtime.credentials import KafkaAccess
-from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, set_up_logging
+from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE
+from flobc.runtime.service_logs import set_up_logging
 from flobc.site.directory import SiteDirectory
 from flobc.site.overview import (
     OVERVIEW,

@@ -38,8 +38,9 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import find_source
-from flobc.runtime.main import EXIT_STOPPED, set_up_logging
+from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
+from flobc.runtime.service_logs import set_up_logging
 from flobc.site.study_folder import CHAIN, MODEL, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.documents import decode_document

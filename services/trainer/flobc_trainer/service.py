@@ -27,7 +27,7 @@ from flobc.errors import FlobcError, LogLostError
 from flobc.host.process_memory import keep_freed_models
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
-from flobc.node.model_updates import ModelUpdater
+from flobc.node.model_download import ModelUpdater
 from flobc.node.payload_transfer import build_records
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.retention import compute_updates_window_s
@@ -46,9 +46,9 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, Presence, Status, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
+from flobc.runtime.chain_metrics import StopHeight, compute_description_key, count_fetched, describe_chain, note_height
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, open_updates
-from flobc.runtime.metrics import StopHeight, compute_description_key, count_fetched, describe_chain, note_height
 from flobc.runtime.participation_monitor import (
     FILE_NAME,
     HealthIssues,

@@ -36,7 +36,7 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.retention import LINGERING_ROUNDS
-from flobc.node.scorer import LocalScorer
+from flobc.node.validator_jobs import LocalScorer
 from flobc.node.warm_up import warm_up_validator
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
@@ -50,7 +50,7 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.main import LoggedOutput, set_up_logging
+from flobc.runtime.service_logs import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Task

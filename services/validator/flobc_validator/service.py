@@ -33,10 +33,10 @@ from flobc.node.payload_encryption import ReadingStores
 from flobc.node.payload_transfer import Receiver
 from flobc.node.peer_fetching import get_if_intact
 from flobc.node.retention import Prunable, Retention
-from flobc.node.scorer import Scorer
 from flobc.node.seeds import Durations
 from flobc.node.topic_threads import Outbox, TopicReader
 from flobc.node.validator import ValidatorNode
+from flobc.node.validator_jobs import Scorer
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.blocks import Block, Header
@@ -50,10 +50,10 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private, is_validator_credential
 from flobc.protocol.roles.validator import is_wanted, takes_part
+from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_validator_start
-from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME, HealthIssues
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain

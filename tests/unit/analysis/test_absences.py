@@ -13,7 +13,7 @@ from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.ops.doctor import check_run
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.runtime.metrics import ChainMetrics
+from flobc.runtime.chain_metrics import ChainMetrics
 from tests.support.waiting import wait_until
 from tests.unit.analysis.test_notices import NotingMeter
 

@@ -36,7 +36,7 @@ from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.roles.light_client import LightClient
-from flobc.runtime.metrics import ChainMetrics
+from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
 from tests.support.selection import slow_except
 from tests.support.simulations import simulate_text

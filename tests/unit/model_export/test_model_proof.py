@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from flobc.chain.privacy_budget import read_spending
+from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, VerificationError

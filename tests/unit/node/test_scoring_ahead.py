@@ -4,9 +4,9 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.node import scorer as scoring
+from flobc.node import validator_jobs as scoring
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.scorer import LocalScorer
+from flobc.node.validator_jobs import LocalScorer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.simulation import memory_budget

@@ -12,7 +12,7 @@ from flobc.ports.telemetry import SILENCE
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import take_record
 from flobc.protocol.messages import Ready, encode_record, sign
-from flobc.runtime.metrics import (
+from flobc.runtime.chain_metrics import (
     MAX_TRAINERS,
     ChainMetrics,
     TrustGauges,

@@ -16,7 +16,7 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.scorer import LocalScorer
+from flobc.node.validator_jobs import LocalScorer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state

@@ -22,9 +22,10 @@ from flobc.node.peer_fetching import FetchedModels
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
-from flobc.runtime import main
+from flobc.runtime import service_logs
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, JsonFormatter, describe_settings, run_service, set_up_logging
+from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, describe_settings, run_service
+from flobc.runtime.service_logs import JsonFormatter, set_up_logging
 from flobc.runtime.settings import (
     LearnerSettings,
     LedgerSettings,
@@ -422,16 +423,16 @@ def test_trainers_beyond_the_last_shard_may_have_the_first_ones_again(monkeypatc
 
 
 def test_a_log_file_keeps_its_newest_half(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(main, "MAX_LOG_BYTES", 1_000)
+    monkeypatch.setattr(service_logs, "MAX_LOG_BYTES", 1_000)
     path = tmp_path / "log"
     with path.open("ab", buffering=0) as log:
         for number in range(90):
             log.write(b"line %03d\n" % number)
-        main.cut_log(log.fileno())
+        service_logs.cut_log(log.fileno())
         assert len(path.read_bytes().splitlines()) == 90, "it was not yet full"
         for number in range(90, 200):
             log.write(b"line %03d\n" % number)
-        main.cut_log(log.fileno())
+        service_logs.cut_log(log.fileno())
         log.write(b"line 200\n")
     lines = path.read_text().splitlines()
     assert lines == [f"line {number:03}" for number in range(201 - len(lines), 201)]

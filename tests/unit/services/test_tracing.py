@@ -19,7 +19,7 @@ from flobc.node.topic_threads import Outbox
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id, spanning, within
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import Fault, Seal, Timeout, Vote, VoteBatch, encode_record
-from flobc.runtime.main import JsonFormatter
+from flobc.runtime.service_logs import JsonFormatter
 from flobc.runtime.tracing import MAX_KNOWN, KnownTraces
 from flobc_ledger.tracing import LedgerTraces
 from flobc_validator.tracing import TracedLog, ValidatorTraces

@@ -21,7 +21,7 @@ from flobc.errors import VerificationError
 from flobc.explorer.standings import describe_member
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
-from flobc.runtime.metrics import ChainMetrics
+from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.studies.chain_study import read_annotations, require_consented
 from tests.support.explored import HOSTILE
 from tests.support.studies import FEDERATION

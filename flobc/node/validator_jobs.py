@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotFoundError, UsageError
-from flobc.node.joint_scoring import References, assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
+from flobc.node.update_scoring import References, assess
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound

@@ -13,7 +13,7 @@ from flobc.analysis.absences import CAUSES, compute_attendance
 from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
-from flobc.chain.privacy_budget import compute_spending
+from flobc.chain.privacy_spent import compute_spending
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators
