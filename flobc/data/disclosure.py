@@ -15,7 +15,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from flobc.data.column_encoding import EMPTY, Column, Numbers, fit, normalise, read_numbers
+from flobc.data.column_encoding import CONSTANT, EMPTY, Column, Numbers, fit, normalise, read_numbers
 from flobc.data.csv_tables import Table
 from flobc.data.repeated_ids import find_person_column
 from flobc.data.table_encoding import Label, TableEncoding
@@ -31,7 +31,7 @@ _FEWEST_NUMBERS = 3 * FEWEST_PERSONS - 2
 """Of so many persons, ``FEWEST_PERSONS`` keep their values when both ends are winsorised."""
 _DIGITS = 2
 """Significant digits of a scale. It is then off by at most 5 %, which does not matter to training."""
-_TOO_FEW = "too few persons share its values"
+_TOO_FEW = "too few persons share its values, or differ in them"
 _BY_ROWS = "Each row counts as one person; if a person has several, give --group-by."
 _SHOWN = 10
 
@@ -143,18 +143,20 @@ def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
 def _protect(column: Column, persons: Persons) -> Column:
     hidden = Column(column.name, "unused", why=_TOO_FEW)
     if not column.width:
-        return hidden if column.why.startswith(EMPTY) else column  # so that none and few look the same
+        return hidden if column.why.startswith((EMPTY, CONSTANT)) else column  # so that none and few look the same
     if column.kind == "category":
-        rare = persons.find_rare(map(normalise, persons.table.columns[column.name]))
+        cells = list(map(normalise, persons.table.columns[column.name]))
+        rare = persons.find_rare(cells)
         values = tuple(value for value in column.values if value not in rare)
-        return replace(column, values=values) if any(values) else hidden
+        is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= FEWEST_PERSONS
+        return replace(column, values=values) if is_varied else hidden
     numbers = persons.winsorise(read_numbers(column, persons.table))
     is_known = ~np.isnan(numbers)
     if not is_known.any():
         return hidden
     mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
     has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= FEWEST_PERSONS
-    return replace(column, mean=mean, scale=scale, gaps=has_gaps)
+    return replace(column, mean=mean, scale=scale, gaps=has_gaps) if has_gaps or np.ptp(numbers[is_known]) else hidden
 
 
 def _compute_rounded(numbers: Numbers, persons: Indices) -> tuple[float, float]:

@@ -13,13 +13,14 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.data.column_encoding import FREE_TEXT, GROUPED, MISSING, Column, normalise, parse_numbers
+from flobc.data.column_encoding import FEW_GAPS, FREE_TEXT, GROUPED, MISSING, Column, normalise, parse_numbers
 from flobc.data.csv_tables import Table
 from flobc.errors import DataError
 from flobc.task_api.task import Indices
 
 _PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
-_PERSON_NAME = re.compile(rf"({_PERSON}) ?(id|nr|no|nbr|num|number|code|key|name)?|mrn|pid|uid")
+_KEY = "id|uuid|guid|hash|nr|no|nbr|num|number|code|key|name"
+_PERSON_NAME = re.compile(rf"({_PERSON}) ?({_KEY})?|(pat|pt|u?subj) ?({_KEY})|mrn|pid|uid")
 _ID_NAME = re.compile(r"(.* )?(id|uuid|guid)|id .*")
 _ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|.* (nr|no|number)|pseudonym|(full |last |sur)?name")
 _FEWEST_PERSONS = 5
@@ -113,7 +114,7 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
         column
         for column, size in sizes.items()
         if _FEWEST_IDS <= size < len(table)
-        and all(map(normalise, table.columns[column.name]))
+        and sum(not normalise(cell) for cell in table.columns[column.name]) <= FEW_GAPS * len(table)
         and (
             column.why == FREE_TEXT
             or _ID_OR_NAME.fullmatch(_split_words(column.name))

@@ -63,6 +63,8 @@ def propose(task, sample):
         ("died", "2020-01-02", "2023-04-05", [""]),
         ("cost", 1e9, 7e6, range(9)),
         ("dose", -55, 77, [0]),
+        ("has_kuru", 0, 1, [0]),
+        ("has_kuru", "no", "yes", ["no"]),
         ("outcome", 1e9, 7e6, [0.5, 1.5, 2.5]),
     ],
 )
@@ -83,9 +85,20 @@ def test_frequent_values_stay_and_the_proposer_learns_what_is_left_out(caplog):
 )
 def test_many_rows_of_one_person_count_once(column, options):
     names = [f"p{row // 10}" for row in range(ROWS)]
-    own = write(**{column: names}, diagnosis=plant(["kuru"] * 40, ["gout"]), level=plant([777] * 40, [1]))
+    own = write(**{column: names}, diagnosis=plant(["kuru"] * 40, ["flu", "gout"]), level=plant([777] * 40, [0, 2]))
     *_, person, diagnosis, level = json.loads(describe(Sample(own), replace(TABLE, **options)))["columns"]
-    assert (person["kind"], diagnosis["values"], level["mean"]) == ("unused", ["gout"], 1)
+    assert (person["kind"], diagnosis["values"], level["mean"]) == ("unused", ["flu", "gout"], 1.2)
+
+
+@pytest.mark.parametrize("column", ["pat_id", "PATNO", "USUBJID", "patient_hash", "patient_uuid"])
+def test_many_visits_of_one_person_count_once(column):
+    ids = {column: [row // 10 for row in range(ROWS)], "visit_id": [row // 2 for row in range(ROWS)]}
+    assert "kuru" not in describe(Sample(write(**ids, diagnosis=plant(["kuru"] * 10, ["flu", "gout"]))))
+
+
+def test_an_id_with_an_empty_cell_still_counts_persons():
+    cases = [f"c{row // 10}" for row in range(ROWS - 1)]
+    assert "kuru" not in describe(Sample(write(case_id=[*cases, ""], diagnosis=plant(["kuru"] * 10, ["flu", "gout"]))))
 
 
 def test_statistics_count_persons_and_hide_outliers(capsys):
