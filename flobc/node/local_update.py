@@ -16,7 +16,7 @@ import numpy as np
 from flobc.errors import PayloadFault, UsageError
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
 from flobc.numerics.flat_vectors import BaseModel
-from flobc.privacy.default_generators import mixing_seeds, secret_defaults
+from flobc.privacy.default_generators import secret_defaults
 from flobc.privacy.dp_sgd import Mechanism, train_privately
 from flobc.privacy.secret_seed import SecretSeed
 from flobc.protocol.consensus.sampling import count_sample
@@ -155,7 +155,7 @@ def _train_all(task: Task, base: Vector, trainings: Sequence[Training], settings
         return [_train_one(task, base, each, settings) for each in trainings]
     starts = [each.get_start(base) for each in trainings]
     seeds = [each.build_task_seed() for each in trainings]
-    with mixing_seeds(seeds[0]) as seeded:
+    with secret_defaults(seeds[0]) as seeded:
         results = task.train_many(starts, [each.shard for each in trainings], settings, seeds)
     if seeded and len(trainings) > 1:
         raise UsageError(

@@ -167,15 +167,18 @@ def _warn_once(functions: str) -> None:
 
 
 @contextmanager
-def secret_defaults(seed: int) -> Iterator[None]:
-    """Context manager: keep the default generators secret if ``seed`` is. Other threads may draw meanwhile."""
+def secret_defaults(seed: int) -> Iterator[set[str]]:
+    """Context manager: keep the default generators secret if ``seed`` is. Other threads may draw meanwhile.
+
+    Yields the libraries that have been seeded.
+    """
     if not isinstance(seed, SecretSeed):
-        yield
+        yield set()
         return
-    with _RESTORING, mixing_seeds(seed):
+    with _RESTORING, mixing_seeds(seed) as seeded:
         with GENERATOR_LOCK:
             seed_defaults(seed.derive("shared"))
-        yield
+        yield seeded
 
 
 def validate_still_secret(seed: int) -> None:

@@ -6,6 +6,7 @@ under every name that a module has given them. A wrapper calls the original, and
 
 from __future__ import annotations
 
+import inspect
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -62,9 +63,7 @@ def observing_seeds(observer: Observer | None) -> Iterator[None]:
         _observer.reset(token)
 
 
-def _wrap(library: str, name: str) -> Callable[..., object]:
-    original = getattr(sys.modules[library], name)
-
+def _wrap(library: str, module: str, name: str, original: Callable[..., object]) -> Callable[..., object]:
     def wrapper(*arguments: object, **options: object) -> object:
         observer = _observer.get()
         with observing_seeds(None):
@@ -74,8 +73,9 @@ def _wrap(library: str, name: str) -> Callable[..., object]:
         return result
 
     # So that pickle finds it, as in DataLoader(worker_init_fn=numpy.random.seed).
-    wrapper.__module__ = library
+    wrapper.__module__ = module
     wrapper.__qualname__ = name
+    vars(wrapper)["__wrapped__"] = original
     return wrapper
 
 
@@ -85,7 +85,13 @@ def _find_names(_module_count: int) -> list[tuple[dict[str, Any], str, object, o
     loaded = [
         (library, name) for library, names in SEED_FUNCTIONS.items() if sys.modules.get(library) for name in names
     ]
-    wrappers = {id(getattr(sys.modules[library], name)): _wrap(library, name) for library, name in loaded}
+    wrappers = {}
+    for library, name in loaded:
+        function = getattr(sys.modules[library], name)
+        wrappers[id(function)] = _wrap(library, library, name, function)
+        # torch's compiler decorates torch.manual_seed, but torch.random.manual_seed stays the plain function.
+        if (plain := inspect.unwrap(function)) is not function:
+            wrappers[id(plain)] = _wrap(library, plain.__module__, name, plain)
     namespaces = [vars(module) for module in sys.modules.copy().values() if type(module) is ModuleType]
     return [
         (namespace, name, value, wrappers[id(value)])

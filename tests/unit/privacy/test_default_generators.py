@@ -1,5 +1,6 @@
 """PRIV-14: noise stays secret although a task, or a library that it calls, sets a global seed."""
 
+import functools
 import random
 from concurrent.futures import ThreadPoolExecutor
 from random import seed as imported_seed
@@ -14,6 +15,7 @@ from flobc import Splits, TorchTask, TrainSettings, UsageError, run
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.privacy import default_generators
 from flobc.privacy.secret_seed import SecretSeed
+from flobc.task_api import seed_calls
 
 SECRETS = [SecretSeed(0, bytes([number]) * 32) for number in range(2)]
 ONE_STEP = TrainSettings(optimizer="sgd", learning_rate=0.1, batch_size=4, epochs=None, steps=1)
@@ -66,6 +68,21 @@ def in_train(call):
     return Plain()
 
 
+def in_train_many(call):
+    class Batched(type(numpy_task)):
+        def prefers_many(self, examples):
+            return True
+
+        def train_many(self, vectors, shards, settings, seeds):
+            call()
+            return list(map(self.train, vectors, shards, [settings] * len(seeds), seeds))
+
+        def evaluate_many(self, vectors, examples):
+            return [self.evaluate(vector, examples) for vector in vectors]
+
+    return Batched()
+
+
 @pytest.mark.parametrize("place", [in_loop, in_forward, in_dataset, in_train])
 def test_each_training_draws_its_own_numbers_after_the_same_seed(place):
     drawn = set()
@@ -73,10 +90,11 @@ def test_each_training_draws_its_own_numbers_after_the_same_seed(place):
     assert len(drawn - set(draw(42))) == 3 * OPTIONS["trainers"] * OPTIONS["rounds"]
 
 
-def test_a_seed_before_the_run_does_not_reach_a_training_and_is_kept():
+@pytest.mark.parametrize("place", [in_train, in_train_many])
+def test_a_seed_before_the_run_does_not_reach_a_training_and_is_kept(place):
     drawn = []
     draw(42)
-    run(task=in_train(lambda: drawn.extend(draw())), scoring="none", **OPTIONS)
+    run(task=place(lambda: drawn.extend(draw())), scoring="none", **OPTIONS)
     after = draw()
     draw(42)
     assert after == draw()
@@ -118,6 +136,17 @@ def test_a_seed_for_all_gpus_is_mixed_too(monkeypatch):
         second.manual_seed(42)
         torch.cuda.manual_seed_all(42)
     assert second.initial_seed() != 42
+
+
+def test_a_seed_function_is_mixed_under_all_names_after_a_library_has_decorated_one(monkeypatch, request):
+    """torch's compiler does this, and every optimiser imports it."""
+    inner = torch.manual_seed
+    monkeypatch.setattr(torch, "manual_seed", functools.wraps(inner)(functools.partial(inner)))
+    seed_calls._find_names.cache_clear()
+    request.addfinalizer(seed_calls._find_names.cache_clear)
+    with own_randomness(SECRETS[0]), torch.random.fork_rng():
+        torch.random.manual_seed(42)
+        assert torch.initial_seed() != 42
 
 
 def seed_in_thread():
