@@ -160,8 +160,8 @@ def mixing_seeds(seed: int) -> Iterator[set[str]]:
 def _warn_once(functions: str) -> None:
     logger.warning(
         "The task calls %s in training. FLoBC mixes such seeds with the trainer's secret, so that others cannot "
-        "compute noise. For numbers that must be the same in every round, such as a division of the data, use a "
-        "generator of their own, such as numpy.random.default_rng(0).",
+        "compute noise. If the task divides its data by this seed, it now trains on its validation rows too. For "
+        "numbers that must never change, use a generator of their own, such as numpy.random.default_rng(0).",
         functions,
     )
 

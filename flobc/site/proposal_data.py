@@ -44,12 +44,14 @@ class Sample:
         examples: The path of ``--data``, unless that is the site's data too.
         schema: The path of ``--schema``.
         has_budget: Whether the site's data has a privacy budget.
+        is_schema_public: Whether the proposer states that the schema describes no private data.
     """
 
     own: Path | None = None
     examples: Path | None = None
     schema: Path | None = None
     has_budget: bool = False
+    is_schema_public: bool = False
 
     @property
     def path(self) -> Path | None:
@@ -119,7 +121,11 @@ def _read_given(path: Path, sample: Sample, *, is_private: bool) -> TableEncodin
     schema = read_schema(path)
     training = None if sample.own is None else load_own(sample.own, DataOptions(schema=path)).training
     if sample.own is None or training is None or not is_derived_from(schema, training):
-        logger.warning("All members see %s as it is, so it must reveal no person.", path.name)
+        if not sample.is_schema_public:  # it may be of last week's table, which no comparison can show
+            raise UsageError(
+                f"All members would see {path.name} as it is, and a schema of private rows can reveal single persons; "
+                "leave out --schema, or add --schema-is-public if it reveals no person."
+            )
         return schema
     if sample.has_budget or is_private:
         raise UsageError(

@@ -125,11 +125,19 @@ _terms_options = bundle(
 @_terms_options
 @argument("task", text("a task", metavar="TASK"), required=False)
 @option("--rounds", PARAMETERS["rounds"].kind, "number of rounds", default=PARAMETERS["rounds"].default, section=_TERMS)
+@flag("--schema-is-public", "state that --schema reveals no person, so that all members may see it", section=_TERMS)
 @site_options
 @parameter_options(_PARAMETERS)
 @own_data_options
 def propose(
-    terms: Terms, task: str | None, rounds: int, location: SiteLocation, given: Given, own: OwnData, console: Console
+    terms: Terms,
+    task: str | None,
+    rounds: int,
+    schema_is_public: bool,
+    location: SiteLocation,
+    given: Given,
+    own: OwnData,
+    console: Console,
 ) -> None:
     """Propose the study NAME to the sites with its data set. It starts when they have answered.
 
@@ -137,10 +145,13 @@ def propose(
     All members read the proposal. It describes this site's data set, or --data, without what only a few persons have.
     A TASK, and a data set with a privacy budget, are described only by a public --schema or public --data.
     """
+    if schema_is_public and own.schema is None:
+        raise UsageError("--schema-is-public has no effect without --schema; leave it out.")
     chosen = _name_task(task, own, terms.dataset)
     with location.open() as client:
         overview = read_running(client)
         sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
+        sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
         proposal = build_proposal(overview.federation.newest, terms, chosen, {**given, "rounds": rounds}, sample)
         view = find_study(ask_site(client, proposal), terms.name)
     hint = (

@@ -117,7 +117,7 @@ def test_a_steward_sees_the_label_the_columns_and_the_budget(flobc, sites):
         f"study propose relapse --data table.csv --label relapse --dp-epsilon 3.25 {TERMS}", code=2
     )
     flobc("data describe table.csv --label relapse --out public.json")
-    flobc(f"study propose relapse --data table.csv --schema public.json --dp-epsilon 3.25 {TERMS}")
+    flobc(f"study propose relapse --data table.csv --schema public.json --schema-is-public --dp-epsilon 3.25 {TERMS}")
     shown = show(flobc, sites, "relapse")
     assert re.search(r"predicts +relapse\nreads +age, weight\n", shown)
     assert "epsilon 3.25 at delta 1e-05; the data set is at 0, and 3.25 with this study; its budget is 8" in shown

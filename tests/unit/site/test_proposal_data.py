@@ -125,10 +125,18 @@ def test_a_given_schema_is_protected_only_if_it_was_made_from_the_sites_data():
         assert main(["data", "describe", f"{name}.csv", "--label", "outcome", "--out", f"{name}.json"]) == 0
     assert "kuru" in Path("own.json").read_text()
     assert "kuru" not in describe(Sample(own, schema=Path("own.json")))
-    assert "kuru" in describe(Sample(own, schema=Path("public.json"), has_budget=True))
+    assert "kuru" in describe(Sample(own, schema=Path("public.json"), has_budget=True, is_schema_public=True))
     for schema in (None, Path("own.json")):
         with pytest.raises(UsageError, match=r"privacy budget.*give a --schema from public"):
-            describe(Sample(own, schema=schema, has_budget=True))
+            describe(Sample(own, schema=schema, has_budget=True, is_schema_public=True))
+
+
+def test_invalid_schema_of_an_earlier_version_of_the_table():
+    own = write(diagnosis=plant(["kuru"] * 4, ["gout"]))
+    assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "own.json"]) == 0
+    own.write_text(own.read_text() + "\n91,yes,gout" * 3)
+    with pytest.raises(UsageError, match="--schema-is-public"):
+        describe(Sample(own, schema=Path("own.json")))
 
 
 def test_a_link_a_copy_or_the_folder_of_a_data_set_keeps_its_budget(tmp_path):
