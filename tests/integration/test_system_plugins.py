@@ -30,7 +30,7 @@ def folder(tmp_path: Path) -> Path:
 
 def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
     assert sum(len(text.splitlines()) for text in FILES.values()) < 60
-    run, _, verified, _ = (execute(command, folder) for command in list_commands("plugins"))
+    run, _, verified, _ = (execute(command, folder) for command in list_commands("attack-and-rule"))
     assert read_metric(run, "accuracy") > 0.85
     assert "10 recomputed" in verified.output
     rows = csv.DictReader((folder / "results" / "report.csv").read_text().splitlines())
