@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flobc.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
     from flobc.attacks.search_space import SearchRange
     from flobc.chain.verification import VerifyReport
-    from flobc.config.request import RunSettings
+    from flobc.config.run_settings import RunSettings
     from flobc.data.partitioning import split_three_ways
     from flobc.data.party_files import read_examples
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError

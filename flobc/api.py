@@ -17,7 +17,7 @@ from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
 from flobc.config.parameters import read_values, spell
-from flobc.config.request import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras

@@ -30,7 +30,7 @@ from flobc.data.column_encoding import (
 )
 from flobc.data.csv_tables import Table
 from flobc.data.disclosure import Persons
-from flobc.data.file_comparison import Spread, compare_numbers, compare_values, shorten
+from flobc.data.schema_checks import Spread, compare_numbers, compare_values, shorten
 from flobc.data.table_encoding import Label, TableEncoding
 from flobc.errors import DataError
 

@@ -18,12 +18,6 @@ import numpy.typing as npt
 
 from flobc.data.column_encoding import GROUPED
 from flobc.data.csv_tables import Table, join_tables, write_table
-from flobc.data.file_comparison import (
-    compare_files,
-    compare_with_schema,
-    require_same_spelling,
-    require_trained_classes,
-)
 from flobc.data.image_folder import (
     PARTS,
     ImageFile,
@@ -56,6 +50,12 @@ from flobc.data.repeated_ids import (
     list_rows,
     number_persons,
     require_one_part,
+)
+from flobc.data.schema_checks import (
+    compare_files,
+    compare_with_schema,
+    require_same_spelling,
+    require_trained_classes,
 )
 from flobc.data.table_encoding import (
     TableEncoding,

@@ -16,7 +16,7 @@ from flobc.config.file_validation import FileModel, parsed, read_model, require_
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
 from flobc.errors import UsageError
-from flobc.experiments.metrics import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
+from flobc.experiments.measures import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
 from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS
 from flobc.simulation.scenario import TrainerAttack

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.experiments.definition import Chart, Experiment
-from flobc.experiments.metrics import MEASURES
+from flobc.experiments.measures import MEASURES
 from flobc.experiments.privacy_attacks.evaluation import ORIGINAL, SAMPLE
 from flobc.experiments.privacy_attacks.image_serialization import Pictures, decode_pictures
 from flobc.experiments.statistics import (

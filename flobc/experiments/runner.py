@@ -16,7 +16,7 @@ from flobc.config.directories import get_data_directory
 from flobc.errors import DataError, UsageError
 from flobc.experiments.callbacks import TrialObserver
 from flobc.experiments.definition import ExperimentFile
-from flobc.experiments.metrics import TrialResult
+from flobc.experiments.measures import TrialResult
 from flobc.experiments.report import ExperimentSummary, write_report
 from flobc.experiments.statistics import Points, check_claim, choose_worst, group_by_part
 from flobc.experiments.trial_execution import FailedTrial, run_locally, run_on_executor

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from flobc.experiments.definition import Claim, Experiment, Part
-from flobc.experiments.metrics import BASELINE_MEASURE, MEASURES, TrialResult
+from flobc.experiments.measures import BASELINE_MEASURE, MEASURES, TrialResult
 from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean
 from flobc.text.formatting import show_count
 

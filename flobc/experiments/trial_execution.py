@@ -21,7 +21,7 @@ import numpy as np
 
 from flobc.config.directories import get_data_directory
 from flobc.errors import FlobcError, UsageError
-from flobc.experiments.metrics import Record, measure
+from flobc.experiments.measures import Record, measure
 from flobc.experiments.trials import ResourceUsage, Trial
 from flobc.frameworks.thread_limits import limit_threads
 from flobc.host.process_memory import get_max_memory, keep_freed_memory, reduced_garbage_collection

@@ -28,7 +28,7 @@ from flobc.data.download import SOURCES
 from flobc.data.mnist_files import find_image_set
 from flobc.errors import UsageError
 from flobc.experiments.definition import Experiment, Part, Point
-from flobc.experiments.metrics import Record, TrialResult
+from flobc.experiments.measures import Record, TrialResult
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.tasks.task_code import compute_code_digest
 from flobc.text.formatting import show_count

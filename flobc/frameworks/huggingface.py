@@ -26,8 +26,8 @@ from flobc.frameworks.pytorch.huggingface_files import (
     load_tokenizer,
     quietly,
 )
-from flobc.frameworks.pytorch.metrics import Metrics
 from flobc.frameworks.pytorch.objectives import IGNORED
+from flobc.frameworks.pytorch.reported_metrics import Metrics
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 from flobc.text.did_you_mean import suggest

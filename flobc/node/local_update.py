@@ -19,7 +19,7 @@ from flobc.numerics.flat_vectors import BaseModel
 from flobc.privacy.default_generators import secret_defaults
 from flobc.privacy.dp_sgd import Mechanism, train_privately
 from flobc.privacy.secret_seed import SecretSeed
-from flobc.protocol.consensus.sampling import count_sample
+from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest

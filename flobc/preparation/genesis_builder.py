@@ -20,7 +20,7 @@ from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.chain_metric import validate_metric
-from flobc.protocol.consensus.sampling import count_sample
+from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_codec, validate_sizes
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_sizes

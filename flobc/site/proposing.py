@@ -15,7 +15,7 @@ from flobc.errors import UsageError
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import compute_digest
-from flobc.site.proposal_data import Sample, describe_data, reading_public_examples
+from flobc.site.proposal_disclosure import Sample, describe_data, reading_public_examples
 from flobc.studies.federation import Card, FederationVersion
 from flobc.studies.policy import FEWEST_VALIDATORS
 from flobc.studies.proposals import SCHEMA

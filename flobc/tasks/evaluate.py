@@ -11,9 +11,9 @@ import numpy as np
 import numpy.typing as npt
 from torch import nn
 
-from flobc.data.file_comparison import compare_with_schema
 from flobc.data.image_folder import list_folder, list_image_warnings
 from flobc.data.loader import describe_left_out, number_classes, read_tables
+from flobc.data.schema_checks import compare_with_schema
 from flobc.data.site_results import measure_all
 from flobc.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
 from flobc.data.task_uri import list_classes

@@ -46,9 +46,9 @@ from flobc.data.task_uri import (
 )
 from flobc.errors import DataError, UsageError
 from flobc.frameworks.pytorch.batches import Batch
-from flobc.frameworks.pytorch.metrics import R2, Array, Metrics, Scorer
 from flobc.frameworks.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.frameworks.pytorch.objectives import OBJECTIVES
+from flobc.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec

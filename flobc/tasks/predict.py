@@ -9,9 +9,9 @@ from pathlib import Path
 
 import torch
 
-from flobc.data.file_comparison import compare_with_schema
 from flobc.data.image_folder import ImageFile, is_picture, list_image_warnings
 from flobc.data.loader import describe_left_out, read_tables
+from flobc.data.schema_checks import compare_with_schema
 from flobc.data.table_encoding import FORMAT, read_encoding
 from flobc.errors import DataError
 from flobc.tasks.exported_model import ExportedModel

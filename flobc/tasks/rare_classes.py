@@ -15,8 +15,8 @@ from torch.nn import functional
 
 from flobc.data.task_uri import BALANCED
 from flobc.errors import UsageError
-from flobc.frameworks.pytorch.metrics import Array, Scorer
 from flobc.frameworks.pytorch.objectives import Objective, find_scores
+from flobc.frameworks.pytorch.reported_metrics import Array, Scorer
 from flobc.text.did_you_mean import suggest
 
 _RARE = 0.25

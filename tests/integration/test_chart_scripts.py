@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.kafka import KafkaSettings
-from flobc.adapters.kafka.clients import open_client
+from flobc.adapters.kafka.connection import open_client
 from flobc.ports.topics import get_topic_names
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.encoding import encode

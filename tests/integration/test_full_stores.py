@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.clients import KafkaSettings, open_client
+from flobc.adapters.kafka.connection import KafkaSettings, open_client
 from flobc.chain.run_directory import load_genesis
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError

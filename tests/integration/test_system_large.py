@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.kafka.clients import MAX_RECORD_BYTES
+from flobc.adapters.kafka.connection import MAX_RECORD_BYTES
 from flobc.chain.run_directory import load_genesis
 from tests.support.resources import read_peak_kib
 from tests.support.system import WholeSystem, whole_system

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.metrics import TrialResult
+from flobc.experiments.measures import TrialResult
 from flobc.experiments.statistics import PartResults, Points
 
 TINY = """

@@ -9,7 +9,7 @@ from dataclasses import replace
 from kafka import KafkaProducer  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka import KafkaTopic
-from flobc.adapters.kafka.clients import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES
+from flobc.adapters.kafka.connection import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, encode_record, sign
 from tests.support.topics import keep_trying

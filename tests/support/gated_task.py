@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-from flobc.adapters.kafka import writer
+from flobc.adapters.kafka import producer
 from flobc.privacy.secret_seed import get_public_seed
 from flobc.task_api.task import Evaluation, Examples, ModelInfo, TensorInfo, TrainResult, TrainSettings, Vector
 from tests.support.paced_task import TRAINING_S, PacedRegression
@@ -23,7 +23,7 @@ _POLL_S = 0.01
 _REQUEST_BYTES = 20_000
 
 if GATES in os.environ:  # in a service: an update takes several requests, so that it can be killed between two
-    writer._BATCH_BYTES = _REQUEST_BYTES
+    producer._BATCH_BYTES = _REQUEST_BYTES
 
 
 class GatedRegression(PacedRegression):

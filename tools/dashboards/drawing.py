@@ -28,7 +28,7 @@ from grafana_foundation_sdk.models.dashboard import (
     VariableSort,
 )
 
-from flobc.adapters.prometheus.definitions import PHASE_METRIC, PHASE_RENEWAL_S
+from flobc.adapters.prometheus.metric_definitions import PHASE_METRIC, PHASE_RENEWAL_S
 from tools.dashboards.layout import CHAIN, Board, Limit, Panel, pick
 
 TAG = "flobc"

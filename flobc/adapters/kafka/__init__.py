@@ -12,7 +12,7 @@ from flobc.adapters.kafka.admin import (
     list_volumes,
     read_socket_buffers,
 )
-from flobc.adapters.kafka.clients import KafkaSettings
+from flobc.adapters.kafka.connection import KafkaSettings
 from flobc.adapters.kafka.patches import TASK_LOGGER
 from flobc.adapters.kafka.segment_reader import StoredTopic
 from flobc.adapters.kafka.topic import KafkaTopic, read_newest

@@ -16,7 +16,7 @@ from kafka.errors import (  # type: ignore[import-untyped]
     TopicAuthorizationFailedError,
 )
 
-from flobc.adapters.kafka.clients import (
+from flobc.adapters.kafka.connection import (
     MAX_RECORD_BYTES,
     RECORD_OVERHEAD_BYTES,
     KafkaSettings,

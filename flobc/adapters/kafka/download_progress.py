@@ -9,7 +9,7 @@ import termios
 import time
 from contextlib import suppress
 
-from flobc.adapters.kafka.clients import SocketSelector
+from flobc.adapters.kafka.connection import SocketSelector
 
 _PROGRESS_BYTES = 16_000
 _PROGRESS_S = 4.0

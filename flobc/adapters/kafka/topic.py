@@ -20,7 +20,7 @@ from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
 from kafka.errors import LogTruncationError, OffsetOutOfRangeError, RequestTimedOutError  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.admin import delete_records
-from flobc.adapters.kafka.clients import (
+from flobc.adapters.kafka.connection import (
     MAX_RECORD_BYTES,
     KafkaSettings,
     find_partition,
@@ -30,7 +30,7 @@ from flobc.adapters.kafka.clients import (
 )
 from flobc.adapters.kafka.download_progress import DownloadProgress
 from flobc.adapters.kafka.patches import get_topic_id, read_traces, write_traces
-from flobc.adapters.kafka.writer import RecordWriter
+from flobc.adapters.kafka.producer import RecordWriter
 from flobc.errors import DataError, FlobcError, LogLostError, TransientError
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.ports.topics import Entry, is_same_topic, require_entry

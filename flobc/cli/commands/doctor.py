@@ -20,8 +20,8 @@ from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
 from flobc.runtime.settings import split_addresses
-from flobc.site.diagnosis import examine_site
 from flobc.site.directory import SECRETS
+from flobc.site.doctor_checks import examine_site
 
 EXIT_PROBLEM = 1
 

@@ -47,7 +47,7 @@ from flobc.data.task_uri import TaskUri, is_inside
 from flobc.errors import DataError, UsageError
 from flobc.ports.sites import SiteClient
 from flobc.site.overview import RESULTS, Overview, StudyView
-from flobc.site.proposal_data import find_sample
+from flobc.site.proposal_disclosure import find_sample
 from flobc.site.proposing import Terms, build_proposal
 from flobc.site.requests import Approve, Cancel, Decline
 from flobc.site.study_folder import MODEL

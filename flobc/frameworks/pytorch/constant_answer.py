@@ -10,10 +10,10 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from flobc.frameworks.pytorch.metrics import count_classes
 from flobc.frameworks.pytorch.nested_labels import Labels, map_tensors
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.frameworks.pytorch.predictions import Kind, Predictions, read_predictions
+from flobc.frameworks.pytorch.reported_metrics import count_classes
 from flobc.frameworks.pytorch.single_examples import list_row_shapes
 from flobc.task_api.shuffled_labels import NO_SKILL, WHAT_TO_TRY
 

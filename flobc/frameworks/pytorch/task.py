@@ -41,7 +41,6 @@ from flobc.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.frameworks.pytorch.library_losses import build_objective, get_ignored, note_reduction
 from flobc.frameworks.pytorch.lightning_modules import find_learning_rate, fit_lightning, keep_batch_form
 from flobc.frameworks.pytorch.mask_pictures import build_mask_picture
-from flobc.frameworks.pytorch.metrics import MetricAccumulator, Metrics, choose_chain_metric, name_metrics
 from flobc.frameworks.pytorch.model_factory import (
     ModelBuilder,
     ModelFactory,
@@ -63,6 +62,7 @@ from flobc.frameworks.pytorch.objective_checks import (
 from flobc.frameworks.pytorch.objectives import Measure, Objective
 from flobc.frameworks.pytorch.per_sample_gradients import PerSampleGradientMixin
 from flobc.frameworks.pytorch.predictions import DECLARE, Predictions, read_predictions
+from flobc.frameworks.pytorch.reported_metrics import MetricAccumulator, Metrics, choose_chain_metric, name_metrics
 from flobc.frameworks.pytorch.running_statistics import normalise_by_examples
 from flobc.frameworks.pytorch.training import Keep, LocalTraining, compute_means
 from flobc.privacy.default_generators import mixing_seeds

@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 
-from flobc.adapters.prometheus.client import read_metric, send_request
-from flobc.adapters.prometheus.definitions import PHASE_PATH, PHASE_RENEWAL_S, Phase
+from flobc.adapters.prometheus.metric_definitions import PHASE_PATH, PHASE_RENEWAL_S, Phase
+from flobc.adapters.prometheus.scraping import read_metric, send_request
 from flobc.errors import FlobcError, TransientError
 from flobc.ops.load_test.plan import LoadStep
 from flobc.ops.local.system import Say

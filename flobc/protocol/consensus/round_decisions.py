@@ -12,7 +12,7 @@ every update on which a quorum has voted is decided, in this order:
   records.
 - The trust policy rewards and penalises trainers, which gives the trust for the next round (``trust_credit.py``).
 - If a plan is due, the block carries it out (``reconfiguration.py``).
-- If only some trainers take part in each round, those of the next round are drawn (``sampling.py``).
+- If only some trainers take part in each round, those of the next round are drawn (``trainer_sampling.py``).
 
 The results are the next core state and a header that commits to it. Everything is computed from the state alone, with
 integers and in the order of the log, so all validators get the same header. If fewer than a third of the validators
@@ -42,7 +42,6 @@ from flobc.protocol.chain_metric import combine_metric
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
-from flobc.protocol.consensus.sampling import draw_next_sample
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -54,6 +53,7 @@ from flobc.protocol.consensus.state import (
     is_decided,
 )
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.consensus.trainer_sampling import draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.update_weights import clip, weigh
 from flobc.protocol.encoding import compute_digest

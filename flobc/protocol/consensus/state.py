@@ -40,8 +40,8 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
-from flobc.protocol.consensus.sampling import draw_next_sample, is_available
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
 from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
 from flobc.protocol.messages import (

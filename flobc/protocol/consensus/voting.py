@@ -15,7 +15,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.consensus.sampling import is_in_sample
 from flobc.protocol.consensus.state import (
     MAX_UPDATES,
     ChainState,
@@ -26,6 +25,7 @@ from flobc.protocol.consensus.state import (
     build_identity_key,
     is_in_window,
 )
+from flobc.protocol.consensus.trainer_sampling import is_in_sample
 from flobc.protocol.genesis import MAX_VALIDATORS, SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
 from flobc.protocol.parameter_fields import count_keys_bytes

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from flobc.protocol.consensus.sampling import is_in_sample
 from flobc.protocol.consensus.state import ChainState, build_identity_key
+from flobc.protocol.consensus.trainer_sampling import is_in_sample
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.protocol.params import ChainParams

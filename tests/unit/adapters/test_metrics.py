@@ -70,7 +70,7 @@ def test_names_follow_the_conventions_and_the_manual_lists_them_all() -> None:
 
 def test_the_code_counts_what_the_catalogue_lists_and_nothing_else() -> None:
     """A name that is not in the catalogue would fail only where it is first used; one that nothing sets, never."""
-    catalogue = ROOT / "flobc" / "adapters" / "prometheus" / "definitions.py"
+    catalogue = ROOT / "flobc" / "adapters" / "prometheus" / "metric_definitions.py"
     sources = [
         path.read_text()
         for folder in ("flobc", "services")

@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 from kafka.errors import MessageSizeTooLargeError
 
-from flobc.adapters.kafka import writer
-from flobc.adapters.kafka.clients import KafkaSettings
-from flobc.adapters.kafka.writer import RecordWriter
+from flobc.adapters.kafka.connection import KafkaSettings
+from flobc.adapters.kafka.producer import RecordWriter
 from flobc.errors import TransientError, UsageError
 
 
@@ -36,8 +35,8 @@ def test_only_the_record_that_is_too_large_fails_for_good(
 ) -> None:
     """``blamed`` are the records on which the library reports the broker's refusal; the rest it never mentions."""
     producer = HeldProducer()
-    monkeypatch.setattr(writer, "open_client", lambda *_, **__: producer)
-    monkeypatch.setattr(writer, "close_producer_at_once", lambda *_: None)
+    monkeypatch.setattr("flobc.adapters.kafka.producer.open_client", lambda *_, **__: producer)
+    monkeypatch.setattr("flobc.adapters.kafka.producer.close_producer_at_once", lambda *_: None)
     records = RecordWriter(KafkaSettings("127.0.0.1:1"), "topic")
     futures = [records.append(0, b"key", value) for value in (b"small", bytes(5_000), b"small", b"small")]
     for number in blamed:

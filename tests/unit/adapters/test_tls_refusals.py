@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.kafka import KafkaSettings
-from flobc.adapters.kafka.clients import build_context
+from flobc.adapters.kafka.connection import build_context
 from flobc.errors import UsageError
 from flobc.ports.tls_diagnosis import ask_for_refusal
 

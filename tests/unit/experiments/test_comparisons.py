@@ -11,7 +11,7 @@ import pytest
 from examples.numpy_task import task
 from flobc.errors import UsageError
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.metrics import measure
+from flobc.experiments.measures import measure
 from flobc.experiments.runner import RunOptions, report
 from flobc.experiments.statistics import choose_worst
 from flobc.experiments.trials import Overrides, ResourceUsage, TrialStore, list_trials

@@ -3,7 +3,7 @@
 import pytest
 
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.metrics import MEASURES, TrialResult
+from flobc.experiments.measures import MEASURES, TrialResult
 from flobc.experiments.statistics import Verdict, build_round_curve, build_time_curve, check_claim
 from tests.support.experiments import TINY, make_part_results, make_result
 

@@ -14,8 +14,8 @@ from torch import nn
 from torch.nn import functional
 
 from flobc.errors import UsageError
-from flobc.frameworks.pytorch.metrics import Metrics
 from flobc.frameworks.pytorch.objectives import Answers, Objective
+from flobc.frameworks.pytorch.reported_metrics import Metrics
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.calls import measure
 from flobc.task_api.task import Examples

@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from flobc.protocol.blocks import Closing
-from flobc.protocol.consensus.sampling import draw_sample
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.consensus.trainer_sampling import draw_sample
 from flobc.protocol.roles.trainer import TrainerRole, get_duties
 from flobc.protocol.trust import WEIGHT_ONE
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity

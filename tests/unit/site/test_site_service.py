@@ -13,8 +13,8 @@ from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.privacy.accountant import compute_epsilon
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
-from flobc.site.diagnosis import examine_site
 from flobc.site.directory import SiteDirectory
+from flobc.site.doctor_checks import examine_site
 from flobc.site.requests import Approve, Cancel, Decline, RestoreAccount, encode_request
 from flobc.site.study_folder import RESULT, StudyFolder
 from flobc.studies.consent import SERVE_S

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 
 from flobc.adapters.prometheus import Metrics
-from flobc.adapters.prometheus.client import send_request
-from flobc.adapters.prometheus.definitions import PHASE_METRIC
+from flobc.adapters.prometheus.metric_definitions import PHASE_METRIC
+from flobc.adapters.prometheus.scraping import send_request
 from flobc.errors import TransientError
 from flobc.ops.load_test.node_metrics import compute_busy_share, read_busy
 from flobc.runtime.event_loop import EventLoop

@@ -13,7 +13,7 @@ from flobc.cli.main import main
 from flobc.data.task_uri import TaskUri
 from flobc.errors import UsageError
 from flobc.site.overview import DatasetView
-from flobc.site.proposal_data import Sample, describe_data, find_sample
+from flobc.site.proposal_disclosure import Sample, describe_data, find_sample
 from flobc.site.proposing import Terms, build_proposal
 from tests.support.studies import FEDERATION
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from kafka import KafkaProducer  # type: ignore[import-untyped]
 from kafka.errors import KafkaError, MessageSizeTooLargeError, RecordListTooLargeError  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.clients import (
+from flobc.adapters.kafka.connection import (
     MAX_RECORD_BYTES,
     RECORD_OVERHEAD_BYTES,
     KafkaSettings,

@@ -22,7 +22,7 @@ from prometheus_client import (
     start_http_server,
 )
 
-from flobc.adapters.prometheus.definitions import CATALOGUE, PHASE_PATH, Phase
+from flobc.adapters.prometheus.metric_definitions import CATALOGUE, PHASE_PATH, Phase
 from flobc.errors import UsageError
 from flobc.ports.telemetry import Meter
 
