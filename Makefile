@@ -50,7 +50,7 @@ test: $(READY) ## the quick tests, about 3 minutes on 2 cores: make test ARGS="t
 	@$(PYTEST) -n $(or $(WORKERS),2) --dist worksteal -m "not slow" --hypothesis-profile quick $(PYTEST_OPTIONS)
 
 # loadfile starts the servers of a file once. These tests often wait for a server, so two cores need three processes.
-test-slow: $(READY) ## the other tests that CI runs, and all properties with four times as many random examples
+test-slow: $(READY) ## the other tests that CI runs, and all properties with more random examples
 	@$(PYTEST) -n $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder -m "slow or hypothesis" $(PYTEST_OPTIONS)
 
 test-base: $(READY) ## build the wheel and use it in an empty folder; ARGS="--out dist" keeps it

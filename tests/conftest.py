@@ -1,7 +1,8 @@
 """Markers by folder, long tests first, and hypothesis without wall-clock deadlines."""
 
 import gc
-from collections.abc import Generator
+import os
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -16,8 +17,16 @@ LONGEST_FIRST = {"integration": 0, "e2e": 1, "zoo": 2}
 
 # a busy machine is not a failing property
 settings.register_profile("flobc", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("quick", settings.get_profile("flobc"), max_examples=25)  # make test
+settings.register_profile("quick", settings.get_profile("flobc"), max_examples=12)  # make test
 settings.load_profile("flobc")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_fsync() -> Iterator[None]:
+    """This process does not wait for the disk. Only a power cut would notice, and support/power.py simulates that."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "fsync", os.fstat)  # which still refuses a closed file
+        yield
 
 
 def get_folder(item: pytest.Item) -> str:

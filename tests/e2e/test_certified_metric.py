@@ -3,10 +3,10 @@
 import json
 from contextlib import closing
 from functools import partial
+from importlib import import_module
 
 import numpy as np
 import pytest
-from monai.losses import DiceCELoss
 from sklearn import metrics as sk
 from torch import nn
 
@@ -94,12 +94,14 @@ def test_invalid_monitor(tmp_path, monitor, message):
 @pytest.mark.parametrize(
     ("loss", "metrics", "stated"),
     [
-        (DiceCELoss(sigmoid=True), (), "dice"),
+        pytest.param("DiceCELoss", (), "dice", marks=pytest.mark.slow),
         ("binary_cross_entropy", (), None),
         ("binary_cross_entropy", "accuracy", "accuracy"),
     ],
 )
 def test_blocks_state_the_accuracy_of_pixels_only_if_it_is_named(loss, metrics, stated):
+    if loss == "DiceCELoss":
+        loss = import_module("monai.losses").DiceCELoss(sigmoid=True)  # the import takes five seconds
     images = ROWS.reshape(-1, 1, 4, 4)
     scans = Examples(images, np.float32(images > 1))
     splits = Splits(scans[:16], scans[16:], scans[16:])

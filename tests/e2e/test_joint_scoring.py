@@ -146,6 +146,7 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
+@pytest.mark.slow
 def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path, scheme: str) -> None:
     """JOINT-1, JOINT-9, SYNC-13."""
     blocks = simulate_blocks(
@@ -163,6 +164,7 @@ def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path,
 
 
 @pytest.mark.parametrize("attack", VALIDATOR_ATTACKS)
+@pytest.mark.slow
 def test_one_lying_validator_and_a_minority_of_trainers_do_not_stop_learning(tmp_path: Path, attack: str) -> None:
     """JOINT-5, JOINT-7, JOINT-8."""
     blocks = simulate_blocks(

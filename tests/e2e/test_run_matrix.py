@@ -38,8 +38,9 @@ def test_every_rule_with_every_codec(rule: str, codec: str) -> None:
     assert len({block.header.model for block in simulation.blocks}) == 2
 
 
-@pytest.mark.parametrize("scheme", slow_except(["ssp", "bap"], "ssp"))
+@pytest.mark.parametrize("scheme", ["ssp", "bap"])
 @pytest.mark.parametrize("rule", RULE_NAMES)
+@pytest.mark.slow
 def test_every_rule_with_late_updates(rule: str, scheme: str) -> None:
     """AGG: discounted updates, and fewer of them than some rules ask for."""
     simulation = Simulation(build_settings(scheme, params={"rule": rule}))

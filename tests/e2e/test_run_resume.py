@@ -118,6 +118,7 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
         ("sparse", 11),
     ),
 )
+@pytest.mark.slow
 def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
     """Few writes a life are enough: what is owed follows from what was written. A residual takes one more."""
     simulation = Simulation(build_settings(scheme, params={"codec": codec}, rounds=ROUNDS))

@@ -31,13 +31,22 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    """One chain for all tests. Each leaves it training, and none depends on what the others did."""
-    with (
-        whole_system(tmp_path_factory.mktemp("reconfiguration") / "chain", OPTIONS, 1, explorer=True) as running,
-        running.moving(),
-    ):
+    """One chain for all tests. Each leaves it working, and none depends on what the others did."""
+    with whole_system(tmp_path_factory.mktemp("reconfiguration") / "chain", OPTIONS, 1, explorer=True) as running:
         running.wait_for_blocks(2)
         yield running
+
+
+@pytest.fixture
+def moving(system: WholeSystem) -> Iterator[None]:
+    """For tests whose commands wait for blocks."""
+    with system.moving():
+        yield
+
+
+def scale_validators(system: WholeSystem, count: int) -> None:
+    with system.moving():
+        assert main(["ops", "scale", "--validators", str(count), "--dir", str(system.root)]) == 0
 
 
 def ask(capsys: Capture, *arguments: object) -> Any:
@@ -58,18 +67,19 @@ def read_key(system: WholeSystem, name: str) -> bytes:
 def test_validators_come_and_go_and_no_other_process_restarts(system: WholeSystem, capsys: Capture) -> None:
     """CHAIN-13..CHAIN-18: the fifth validator reads encrypted updates, and is needed when another one is away."""
     before = system.list_processes()
-    ask(capsys, "ops", "scale", "--validators", VALIDATORS + 1, "--dir", system.root)
+    scale_validators(system, VALIDATORS + 1)
     with system.paused("validator-0"):
         system.wait_for_blocks(3)
         newest = read_blocks(system)[-1]
     assert read_key(system, f"validator-{VALIDATORS}") in [seal.validator for seal in newest.certificate]
     assert ask(capsys, "status", system.root)["quorum"] == 4
-    ask(capsys, "ops", "scale", "--validators", VALIDATORS, "--dir", system.root)
+    scale_validators(system, VALIDATORS)
     system.wait_for_blocks(2)
     assert system.list_processes() == before
     assert len(system.check().reconfigurations) >= 2
 
 
+@pytest.mark.usefixtures("moving")
 def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_path: Path, capsys: Capture) -> None:
     """CHAIN-14, AGG-44: each approves with its own key; models under another rule and optimiser are recomputed."""
     root, ledger = system.root, system.plan.ledgers[0]
@@ -111,6 +121,7 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     system.check()
 
 
+@pytest.mark.usefixtures("moving")
 def test_the_charts_jobs_make_the_chain_follow_the_values(system: WholeSystem, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also after an upgrade that did not finish, and without blocking one that repairs the ledgers."""
 
@@ -172,7 +183,7 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     ask(capsys, "chain", "archive", system.root, "--out", archive)
     system.wait_for_blocks(3)
     services = {name: pid for name, pid in system.list_processes().items() if name != "kafka"}
-    system.kill("kafka")
+    system.kill_in_a_round("kafka")
     certified = [block.header for block in read_blocks(system)]
     shutil.rmtree(system.root / "kafka" / "data")
     system.restart()
@@ -190,12 +201,12 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     assert ask(capsys, "verify", tmp_path / "chain.zip")["log_lost"] == report["log_lost"]
 
 
-def test_the_browser_verifies_blocks_across_changes(system: WholeSystem, capsys: Capture) -> None:
+def test_the_browser_verifies_blocks_across_changes(system: WholeSystem) -> None:
     """CHAIN-17: the explorer's script knows only the genesis."""
-    ask(capsys, "ops", "scale", "--validators", VALIDATORS - 1, "--dir", system.root)
+    scale_validators(system, VALIDATORS - 1)
     system.wait_for_blocks(1)
     head = read_blocks(system)[-1].header
-    ask(capsys, "ops", "scale", "--validators", VALIDATORS, "--dir", system.root)
+    scale_validators(system, VALIDATORS)
     with open_browser() as browser, open_page(browser, f"http://{system.plan.explorer}") as (page, complaints):
         for height in (head.configured_at, head.height):
             page.goto(f"/blocks/{height}")

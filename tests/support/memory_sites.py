@@ -7,6 +7,7 @@ import threading
 import time
 from contextlib import contextmanager
 from dataclasses import replace
+from unittest.mock import patch
 
 from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.adapters.prometheus import Metrics
@@ -199,11 +200,13 @@ class MemorySites(dict):
 @contextmanager
 def memory_sites(folder, dataset="", slots=2):
     sites = MemorySites(folder, dataset, slots)
-    try:
-        for site in sites.values():
-            site.start()
-        sites.step()
-        yield sites
-    finally:
-        for site in sites.values():
-            site.stop()
+    # Each step waits for a poll of the board, whose length suits a real Kafka.
+    with patch("flobc_site.board_link._READ_S", 0.005):
+        try:
+            for site in sites.values():
+                site.start()
+            sites.step()
+            yield sites
+        finally:
+            for site in sites.values():
+                site.stop()

@@ -100,6 +100,7 @@ def test_the_names_of_the_jobs_fit_with_the_longest_prefix() -> None:
 
 
 @pytest.mark.parametrize("example", sorted(EXAMPLES.keys() - {"explorer"}))
+@pytest.mark.slow
 def test_a_ratio_applies_on_top_of_every_values_file(example: str) -> None:
     """An explorer's release has no keys, and so neither role. That of invited trainers has none for validators."""
     validators = 0 if example == "invited" else 1

@@ -19,6 +19,7 @@ from flobc.frameworks.pytorch.task import TorchTask
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
 from flobc.task_api.task import Evaluation, Examples, TrainResult, TrainSettings
+from tests.support.selection import slow_except
 
 SETTINGS = TrainSettings(learning_rate=0.01, batch_size=16, epochs=2)
 
@@ -52,10 +53,11 @@ def accumulate(model, batches, settings):
             schedule.step()
 
 
-def test_a_training_loop_of_ones_own_learns_and_is_reproducible():
+@pytest.mark.parametrize("other_workers", slow_except([1, 2], 1))
+def test_a_training_loop_of_ones_own_learns_and_is_reproducible(other_workers):
     task = TorchTask("own", build, load, SETTINGS, train_model=accumulate)
     heads = []
-    for workers in (1, 2):
+    for workers in (1, other_workers):
         result = run(task=task, trainers=3, rounds=3, workers=workers, task_noise="seeded")
         assert result.test_accuracy > 0.9
         assert all(row["accepted"] == 3 for row in result.history)

@@ -3,14 +3,12 @@
 import random
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
-from monai import data, transforms
-from monai.inferers import SlidingWindowInferer
-from monai.losses import DiceLoss
 from sklearn.datasets import load_digits
 from torch import nn
 from torch.nn.utils.rnn import pad_sequence
@@ -48,6 +46,11 @@ ROWS = torch.randn(24, 5, generator=torch.Generator().manual_seed(0))
 LABELS = torch.arange(24) % 2
 
 
+def load_monai():
+    """The import takes five seconds, so the tests that need it are slow."""
+    return import_module("monai")
+
+
 class Items(Dataset):
     def __init__(self, read, count=24):
         self.read = read
@@ -66,6 +69,7 @@ class Noisy(Dataset):
     def __init__(self, first=0):
         self.first = first
         self.generator = np.random.default_rng()
+        transforms = load_monai().transforms
         self.transform = transforms.Compose([transforms.RandGaussianNoise(prob=1)])
 
     def __len__(self):
@@ -139,6 +143,7 @@ def test_every_form_trains_scores_and_hides_examples_as_arrays_do(form):
     np.testing.assert_allclose(compute(*FORMS[form]), compute(Examples(ROWS, LABELS)), atol=1e-5)
 
 
+@pytest.mark.slow
 def test_an_augmenting_dataset_reaches_what_augmentation_in_the_model_reaches():
     pixels, labels = load_digits(return_X_y=True)
     images = nn.functional.pad(torch.tensor(pixels / 16).float().view(-1, 8, 8), (0, 4, 0, 4))
@@ -154,6 +159,7 @@ def test_an_augmenting_dataset_reaches_what_augmentation_in_the_model_reaches():
     assert "test set has random transforms" in result.advice[-1]
 
 
+@pytest.mark.slow
 def test_each_pass_of_an_own_loop_has_new_transforms():
     seen = []
 
@@ -166,6 +172,7 @@ def test_each_pass_of_an_own_loop_has_new_transforms():
     assert len(set(seen)) == 4
 
 
+@pytest.mark.slow
 def test_transforms_follow_from_the_seed_in_any_thread_or_worker():
     wanted = train(Noisy())
     assert not np.array_equal(train(Noisy(), seed=2), wanted)
@@ -174,12 +181,14 @@ def test_transforms_follow_from_the_seed_in_any_thread_or_worker():
         np.testing.assert_array_equal(list(pool.map(train, [Noisy()] * 3)), [wanted] * 3)
 
 
+@pytest.mark.slow
 def test_a_validation_example_is_the_same_in_every_batch():
     task, splits, first = build(ConcatDataset([Noisy()]))
     alone = [task.evaluate(first, splits.validation[row : row + 1]).loss for row in range(12)]
     assert task.evaluate(first, splits.validation).loss == pytest.approx(np.mean(alone))
 
 
+@pytest.mark.slow
 def test_removing_an_example_changes_no_other_private_gradient():
     """PRIV-12"""
 
@@ -214,12 +223,13 @@ def test_services_read_nothing_to_find_their_shards():
 
 
 @pytest.mark.parametrize("workers", [0, 1])
+@pytest.mark.slow
 def test_an_unreadable_example_is_named(tmp_path, workers):
     files = [tmp_path / f"{number}.npy" for number in range(9)]
     for file in files:
         np.save(file, ROWS[0].numpy())
     files[7].write_bytes(b"")
-    dataset = Subset(data.Dataset(files, lambda file: (np.load(file), 0)), range(2, 9))
+    dataset = Subset(load_monai().data.Dataset(files, lambda file: (np.load(file), 0)), range(2, 9))
     with pytest.raises(DataError, match=r"^Cannot read example 7 of Dataset, from \S+7.npy \(.*EOFError.*remove it.$"):
         train(DataLoader(dataset, 4, num_workers=workers))
 
@@ -255,6 +265,7 @@ def test_a_value_that_is_not_finite_is_found():
     assert "example 3 of Items" in find_nonfinite_value(DatasetExamples(Items(lambda i: (ROWS[i] / (i - 3), 0))))
 
 
+@pytest.mark.slow
 def test_a_model_sees_only_windows_of_volumes_that_differ_in_size(caplog):
     class Windowed(nn.Conv3d):
         def forward(self, images):
@@ -263,11 +274,14 @@ def test_a_model_sees_only_windows_of_volumes_that_differ_in_size(caplog):
 
     images = [torch.randn(1, 5 + more, 7, 6, generator=torch.Generator().manual_seed(more)) for more in range(4)]
     scans = [{"image": image, "label": (image > 0).float()} for image in images]
-    crops = data.Dataset(scans, transforms.RandCropByPosNegLabeld(["image", "label"], "label", [4] * 3, num_samples=2))
-    inferer = SlidingWindowInferer(4)
-    splits = Splits(crops, data.DataLoader(scans), scans)
+    monai = load_monai()
+    crops = monai.data.Dataset(
+        scans, monai.transforms.RandCropByPosNegLabeld(["image", "label"], "label", [4] * 3, num_samples=2)
+    )
+    inferer = monai.inferers.SlidingWindowInferer(4)
+    splits = Splits(crops, monai.data.DataLoader(scans), scans)
     task = TorchTask(
-        "3d", lambda: Windowed(1, 1, 3, padding=1), None, SETTINGS, DiceLoss(sigmoid=True), inferer=inferer
+        "3d", lambda: Windowed(1, 1, 3, padding=1), None, SETTINGS, monai.losses.DiceLoss(sigmoid=True), inferer=inferer
     )
     vector = task.initial_vector(0)
     for part in (splits.validation, splits.train):  # validators train too
@@ -287,9 +301,12 @@ def test_a_model_sees_only_windows_of_volumes_that_differ_in_size(caplog):
     [([1, 1, 1, 0], True, 0), ([1, 1, 1, 1], False, 0), ([1, 1, 1, 1], True, 0.5)],
     ids=["one-hot", "declared", "organ and lesion"],
 )
+@pytest.mark.slow
 def test_dice_with_a_sigmoid_leaves_out_a_background_channel(first, include_background, dice):
     examples = Examples(np.zeros((1, 1, 2, 2)), np.array([first, [0, 0, 0, 1]], np.float32).reshape(1, 2, 2, 2))
-    task = TorchTask("masks", lambda: nn.Conv2d(1, 2, 1), None, loss=DiceLoss(include_background, sigmoid=True))
+    task = TorchTask(
+        "masks", lambda: nn.Conv2d(1, 2, 1), None, loss=load_monai().losses.DiceLoss(include_background, sigmoid=True)
+    )
     assert task.measure(np.array([0, 0, 5, -5], np.float32), examples)["dice"] == dice
 
 
@@ -329,6 +346,7 @@ def test_validation_examples_that_vary_are_reported_once(is_seeded, caplog):
     assert caplog.text.count("change from read to read") == (not is_seeded)
 
 
+@pytest.mark.slow
 def test_labels_and_features_are_those_that_an_evaluation_reads():
     class NoisyLabels(Noisy):
         def __getitem__(self, index):

@@ -54,6 +54,7 @@ def thawed() -> Iterator[None]:
     gc.freeze()
 
 
+@pytest.mark.slow
 def test_cycles_are_looked_for_seldom_and_only_for_a_while(thawed: None) -> None:
     thresholds = gc.get_threshold()
     with reduced_garbage_collection():

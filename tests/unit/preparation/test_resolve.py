@@ -360,8 +360,8 @@ def test_only_resolve_makes_or_changes_settings() -> None:
     makers = set()
     for path in root.rglob("*.py"):
         text = path.read_text()
-        calls = (node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call))
-        for call in calls if "ResolvedSettings" in text else ():
+        nodes = ast.walk(ast.parse(text)) if "ResolvedSettings" in text else ()
+        for call in (node for node in nodes if isinstance(node, ast.Call)):
             name = ast.unparse(call.func)
             is_change = name.endswith("replace") and call.args and ast.unparse(call.args[0]).endswith("settings")
             if name in ("ResolvedSettings", "write_values") or is_change:

@@ -26,3 +26,9 @@ def simulation(
     made = ServiceSimulation(make_settings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4), tmp_path)
     yield made
     made.stop()
+
+
+@pytest.fixture(autouse=True)
+def short_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A service stops when each of its readers has finished one poll, whose length suits a real Kafka."""
+    monkeypatch.setattr("flobc.node.topic_threads.POLL_S", 0.05)

@@ -98,6 +98,7 @@ def test_blocks_before_the_readers_checkpoint_are_not_lost(simulation: ServiceSi
     assert verify_segments(list_parts(store), full=False).first == late.height
 
 
+@pytest.mark.slow
 def test_records_that_are_deleted_while_they_are_read_can_be_read_later(simulation: ServiceSimulation) -> None:
     simulation.start()
     advance_until_pruned(simulation)

@@ -48,6 +48,7 @@ def processes(tmp_path: Path) -> Iterator[ScoringProcesses]:
     made.close()
 
 
+@pytest.mark.slow
 def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     processes: ScoringProcesses, tmp_path: Path
 ) -> None:

@@ -82,6 +82,7 @@ def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulatio
 
 
 @pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS)], indirect=True)
+@pytest.mark.slow
 def test_rounds_begin_no_sooner_than_the_minimum_interval(simulation: ServiceSimulation) -> None:
     simulation.min_interval_ms = 1000
     start_s = time.monotonic()
@@ -184,6 +185,7 @@ def test_a_trainer_leaves_during_its_training(
         simulation.stop_trainers(2)
 
 
+@pytest.mark.slow
 def test_trainers_end_although_kafka_never_answers(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

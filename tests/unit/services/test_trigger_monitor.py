@@ -6,6 +6,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import numpy as np
+import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
@@ -77,6 +78,7 @@ def test_old_blocks_are_skipped_and_a_missing_model_stops_nothing(tmp_path, capl
     assert "Block 5 is not tested for backdoors: No node has the model." in caplog.text
 
 
+@pytest.mark.slow
 def test_a_scoring_process_reads_the_triggers_from_its_own_data_directory(tmp_path):
     prepared = prepare_chain(make_settings(task=task.name, trainers=2, validators=1), task)
     digest = prepared.genesis.initial_model

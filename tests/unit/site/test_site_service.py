@@ -136,6 +136,7 @@ def test_a_site_that_is_killed_at_any_write_resumes_with_one_consent(budgeted, m
     assert set(site.overview.ignored) <= {"replayed"}
 
 
+@pytest.mark.slow
 def test_a_withdrawal_needs_no_kafka_and_precedes_the_next_start(standing):
     digest = standing.propose()
     standing.set_away(True)

@@ -51,6 +51,7 @@ def test_the_report_in_all_its_forms(tmp_path: Path) -> None:
         (0.4, "up to 40% of the processors (at 7:3)"),
     ],
 )
+@pytest.mark.slow
 def test_the_report_says_whether_the_machine_was_quiet(tmp_path: Path, share: float | None, words: str) -> None:
     write(tmp_path, [measure(STEPS[0]), replace(measure(STEPS[1]), others_share=share)])
     assert words in (tmp_path / "report.md").read_text()
