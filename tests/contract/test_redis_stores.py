@@ -9,14 +9,16 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from threading import Barrier
+from typing import Any
 
 import numpy as np
 import pytest
 
 from flobc.adapters.redis.client import RedisClient
+from flobc.adapters.redis.large_values import PagedValues
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import RedisBlocks, RedisModels, RedisStates
-from flobc.errors import DataError
+from flobc.errors import DataError, TransientError
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Decision, Reason
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.messages import Fault
@@ -237,3 +239,23 @@ def test_forgetting_all_of_a_chain_leaves_the_others(redis_client: RedisClient, 
     assert redis_client.forget_all() == 0
     assert other.forget_all() == count
     other.close()
+
+
+def test_a_value_that_is_deleted_while_it_is_written_is_written_again(
+    redis_client: RedisClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    values, write = PagedValues(redis_client, "value", 4), redis_client.write_together
+    deletions = ["once"]
+
+    def write_and_delete(commands: Any) -> None:
+        write(commands)
+        if deletions:
+            values.forget(deletions.pop())
+
+    monkeypatch.setattr(redis_client, "write_together", write_and_delete)
+    values.put("once", b"three pieces")
+    assert values.get("once") == b"three pieces"
+    deletions += ["always"] * 100
+    with pytest.raises(TransientError, match="another client deletes it"):
+        values.put("always", b"three pieces")
+    assert not values.has("always")

@@ -5,7 +5,9 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,6 +18,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import verify_chain
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.errors import UsageError
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -223,3 +226,14 @@ def test_a_finished_run_can_be_extended_any_number_of_times(tmp_path: Path) -> N
     assert get_heads(result.blocks) == get_heads(straight.blocks)
     assert sorted(result.tests) == [0, 1, 2, 3]
     assert verify_chain(open_chain(root), full=True).complete
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", [{"trainers": 7}, {"task": "synthetic"}])
+def test_invalid_directory_of_another_run(tmp_path: Path, change: dict[str, Any]) -> None:
+    settings, root = build_tried("bsp"), tmp_path / "run"
+    start_and_kill(root, settings, 8)
+    before = {path: path.read_bytes() for path in (root / "log", root / "settings.json")}
+    with pytest.raises(UsageError, match="was started with other settings"):
+        start_and_kill(root, replace(settings, **change), 8)
+    assert {path: path.read_bytes() for path in before} == before

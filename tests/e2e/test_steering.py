@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 import torch
 from torch import nn
 
+from examples.numpy_task import SoftmaxRegression
 from flobc import Examples, TorchTask, TrainSettings, run, split_three_ways
 from flobc.chain.reconfiguration import load_plan_file, send_approvals
 from flobc.chain.summary import read_figures
@@ -197,3 +199,33 @@ def test_a_setting_of_the_task_that_its_loop_does_not_read_is_named(caplog):
     task = replace(TASK, name="clipped", train_model=descend, default_settings=TrainSettings(clip_norm=1))
     run(task=task, rounds=1, **SMALL)
     assert "--clip-norm has no effect on clipped" in caplog.text
+
+
+class ShiftedLoss(SoftmaxRegression):
+    def __init__(self, shifts):
+        self._shifts = shifts
+
+    def evaluate(self, vector, examples):
+        found = super().evaluate(vector, examples)
+        return replace(found, loss=found.loss + next(self._shifts))
+
+
+def test_other_results_on_another_machine_only_cause_a_warning(tmp_path, caplog):
+    run(task=SoftmaxRegression(), directory=tmp_path, rounds=1, **SMALL)
+    stored = tmp_path / "task.json"
+    stored.write_text(json.dumps(json.loads(stored.read_text()) | {"machine": "another"}))
+    assert run(task=ShiftedLoss(itertools.repeat(1e-3)), directory=tmp_path, rounds=2).state.height == 2
+    assert "another machine or other packages may be the cause" in caplog.text
+
+
+def test_a_task_whose_results_vary_resumes_with_a_warning(tmp_path, caplog):
+    task = ShiftedLoss(itertools.count(0, 1e-4))
+    run(task=task, directory=tmp_path, rounds=1, **SMALL)
+    assert run(task=task, directory=tmp_path, rounds=2).state.height == 2
+    assert "results vary from call to call" in caplog.text
+
+
+def test_the_command_says_why_a_run_ended_early(tmp_path, capsys):
+    options = "--trainers 2 --validators 1 --workers 1 --rounds 9 --learning-rate 1e-7 --patience 1 --monitor accuracy"
+    assert main(["run", "--task", "examples.numpy_task:task", "--dir", str(tmp_path / "run"), *options.split()]) == 0
+    assert "The run ended early, because" in "".join(capsys.readouterr())

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 import threading
 import time
 import uuid
@@ -15,7 +17,7 @@ from kafka import KafkaProducer
 from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import MessageSizeTooLargeError
 
-from flobc.adapters.detached_processes import LocalServer, is_port_open
+from flobc.adapters.detached_processes import DetachedProcess, LocalServer, is_port_open
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, check_topic, ensure_topic, get_version
 from flobc.errors import TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port
@@ -370,3 +372,20 @@ def test_a_broker_is_not_started_twice_on_one_directory_or_port(broker: LocalSer
     with pytest.raises(UsageError, match="choose another port"):
         start_kafka(tmp_path, port)
     assert is_port_open("127.0.0.1", port)
+
+
+@pytest.mark.slow
+def test_the_command_serves_at_the_printed_address_and_reports_the_brokers_end(tmp_path: Path) -> None:
+    require_kafka()
+    command = [sys.executable, "-m", "flobc.cli.main", "ops", "kafka", "--dir", str(tmp_path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        kafka = DetachedProcess("Kafka", tmp_path / "pid", tmp_path / "kafka.log")
+        try:
+            assert process.stdout is not None
+            assert get_version(KafkaSettings(finish(process.stdout.readline).strip()))
+            kafka.stop(PATIENCE_S)
+            assert "Kafka ended by itself" in finish(process.communicate)[1]
+            assert process.returncode == 4
+        finally:
+            process.kill()
+            kafka.stop(PATIENCE_S)

@@ -236,3 +236,9 @@ def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
     (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))
     assert "east, north and west" in advice.sentence
     assert (advice.sentence.count("."), len(advice.evidence)) == (1, 3)
+
+
+def test_advice_names_five_parties_and_counts_the_others() -> None:
+    names = {name.encode() * 32: name for name in "gfedcba"}
+    (advice,) = list_advice([Notice("left_out", "harm", (key,), "{}") for key in names], Annotations(names))
+    assert "a, b, c, d, e and 2 more" in advice.sentence

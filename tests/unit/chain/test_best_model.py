@@ -21,6 +21,7 @@ from flobc.chain.rebuild_ledger import rebuild
 from flobc.errors import VerificationError
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import verify_model
+from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import keep_best
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import choose_best
@@ -119,3 +120,9 @@ def test_the_best_model_outlasts_restarts_pruning_a_stop_and_rebuilds(tmp_path):
         with closing(opened):
             assert opened.first > best.height
             assert export_folder(opened, tmp_path / name, find_best(opened).height)["height"] == 3
+
+
+def test_a_dead_ledger_does_not_keep_a_system_from_stopping(tmp_path, caplog):
+    keep_best(tmp_path, [f"127.0.0.1:{find_free_port()}"])
+    assert "export it after the next start" in caplog.text
+    assert not list(tmp_path.iterdir())

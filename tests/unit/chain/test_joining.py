@@ -32,7 +32,7 @@ from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Join, encode_record, verify_message
+from flobc.protocol.messages import Join, encode_record, read_record, verify_message
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
 from tests.support.joining import wait_for_admission
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -266,3 +266,22 @@ def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: Servi
         return any(decision.trainer == NEWCOMER.public_key and decision.weight for decision in accepted)
 
     wait_until(counts, "an accepted update of the newcomer")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("simulation", ["open"], indirect=True)
+def test_a_trainer_service_repeats_its_request_while_nobody_answers(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """CHAIN-9: no validator runs at first, so no block can prompt the trainer."""
+    monkeypatch.setattr("flobc_trainer.service.REJOIN_MS", 20)
+    updates = simulation.open_topics().updates
+
+    def count_requests() -> int:
+        updates.seek(dict.fromkeys(range(updates.partitions), 0))
+        return sum(isinstance(read_record(entry.value), Join) for entry in updates.read(0.0))
+
+    simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, None), shard=1)
+    wait_until(lambda: count_requests() >= 3, "a third request")
+    simulation.start()
+    wait_until(lambda: NEWCOMER.public_key in simulation.followers[2].state.core.trainers, "the admission")

@@ -142,3 +142,17 @@ def test_a_step_that_all_validators_have_damaged_is_replaced_by_the_model(monkey
     ledger.play(1)
     assert ledger.chain.sent == ["model", "model"]
     ledger.require_models(1)
+
+
+def test_a_model_is_gone_if_its_steps_are_deleted_while_it_is_computed(monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger = Ledger()
+    ledger.play(5)
+    steps, get = ledger.stores.steps, ledger.stores.steps.get
+
+    def get_and_prune(name: bytes) -> bytes | None:
+        step = get(name)
+        steps.keep_only(frozenset())
+        return step
+
+    monkeypatch.setattr(steps, "get", get_and_prune)
+    assert ledger.history.get(ledger.chain.headers[2].model) is None

@@ -1,12 +1,14 @@
 """What a message or a help text points to is installed with FLoBC. ``make test-base`` checks the wheel's files."""
 
 import ast
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from flobc.cli import examples
 from flobc.cli.commands import docs
 from flobc.cli.commands.docs import get_page_name, list_pages, read_page
 from flobc.cli.examples import EXAMPLES
@@ -94,6 +96,7 @@ def test_the_examples_hold_every_file_and_what_their_commands_name(
         ("docs ../README", "There is no page"),
         ("docs first-steps last", "has no section 'last'; choose one of first-steps, "),
         ("init", "needs FOLDER or --example"),
+        ('init a"b', "cannot be a project's name"),
         ("init --example scenario", "did you mean 'scenarios'"),
         ("init --example load .", "exists already"),
     ],
@@ -105,4 +108,23 @@ def test_invalid_names_get_one_line_and_write_nothing(
     assert main(line.split()) == 2
     (message,) = capsys.readouterr().err.splitlines()
     assert reason in message
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_programs_get_pages_and_the_list_of_examples_as_json(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["docs", "first-steps", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["text"].startswith("# First steps")
+    assert main(["list", "examples", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["examples"] == {name: each.about for name, each in EXAMPLES.items()}
+
+
+def test_an_installation_without_pages_and_examples_says_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(docs, "PACKAGE_DATA", tmp_path)
+    monkeypatch.setattr(examples, "FOLDER", tmp_path / "examples")
+    assert main(["docs"]) == main(["init", "--example", "load", str(tmp_path / "load")]) == 2
+    first, second = capsys.readouterr().err.splitlines()
+    assert "documentation is missing" in first
+    assert "has no examples" in second
     assert list(tmp_path.iterdir()) == []

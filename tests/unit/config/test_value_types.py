@@ -119,3 +119,8 @@ def test_invalid_home_names_the_option(given: str) -> None:
 def test_a_path_is_absolute_and_knows_the_home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     assert value_types.path().read("--dir", "~/x") == tmp_path / "x"
+
+
+def test_invalid_empty_text() -> None:
+    with pytest.raises(UsageError, match="--label must be a column"):
+        value_types.text("a column").read("--label", "")

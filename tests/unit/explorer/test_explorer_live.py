@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import json
 from collections.abc import Callable, Iterator
@@ -9,11 +10,15 @@ from typing import Any
 
 import pytest
 
+from flobc import run
 from flobc.adapters.prometheus import Metrics
+from flobc.explorer.live_indexer import EventBroadcaster
+from flobc.explorer.state import Verification
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from tests.support.explored import ExploredChain, Viewer, explored
 from tests.support.scraping import scrape
 from tests.support.selection import slow_except
+from tests.support.waiting import NEVER_S, finish, wait_until
 
 
 def read_event(lines: Iterator[str], height: int) -> Any:
@@ -229,3 +234,27 @@ def test_requests_viewers_and_verifications_are_counted() -> None:
         viewer.wait_for(lambda: read_total(metrics, "flobc_ready") == 1, "readiness")
         assert read_total(metrics, "flobc_height") == 3
         assert read_total(metrics, "flobc_web_blocks_behind") == 0
+
+
+def test_closing_ends_a_waiting_stream_without_another_event(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.explorer.live_indexer.BEAT_S", NEVER_S)
+    hub = EventBroadcaster(lambda: "now")
+
+    async def watch() -> list[bytes]:
+        running = asyncio.create_task(hub.run())
+        asyncio.get_running_loop().call_soon(hub.close)  # runs when the stream first waits
+        events = [event async for event in hub.stream()]
+        running.cancel()
+        return events
+
+    assert finish(asyncio.run, watch())[1:] == [b'data: "now"\n\n']
+    assert hub.streams == 0
+
+
+def test_a_verification_reads_all_pages_of_headers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.explorer.state.PAGE", 2)
+    result = run(task="examples.numpy_task:task", trainers=2, validators=1, workers=1, rounds=3)
+    verification = Verification(result.open_chain())
+    verification.start()
+    wait_until(lambda: verification.progress.is_over, "the verification's end")
+    assert (verification.progress.state, verification.progress.head) == ("holds", result.state.head_digest.hex())

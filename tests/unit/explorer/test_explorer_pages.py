@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import csv
 import io
 import json
@@ -15,16 +16,18 @@ from html.parser import HTMLParser
 import numpy as np
 import pytest
 from safetensors.numpy import load
+from starlette.responses import StreamingResponse
 
 from flobc.chain.summary import get_trust_shares
 from flobc.explorer.server import THREADS
+from flobc.explorer.training_page import _send_csv
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import Seal
 from tests.support.explored import HOSTILE, NOWHERE, Viewer, explored
 from tests.support.secretive_chain import SecretiveChain
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, finish
 
 BLOCKS = 60
 PAGES = (
@@ -379,3 +382,14 @@ def test_the_validators_page_says_what_was_forgotten(viewer: Viewer, monkeypatch
     chain.confirm(2, 2)
     monkeypatch.setattr(viewer.explorer.follower, "core", chain.state.core)
     assert "at the request of 2 members. So far, 1 of 4 validators" in viewer.get("/validators").text
+
+
+def test_a_long_file_is_sent_in_pieces_that_hold_each_row_once() -> None:
+    async def receive() -> list[str]:
+        response = _send_csv("long.csv", ["number"], ((number,) for number in range(450)))
+        assert isinstance(response, StreamingResponse)
+        return [str(piece) async for piece in response.body_iterator]
+
+    pieces = finish(asyncio.run, receive())
+    assert len(pieces) > 1
+    assert "".join(pieces).splitlines() == ["number", *map(str, range(450))]

@@ -2,6 +2,7 @@
 
 import functools
 import random
+from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 from random import seed as imported_seed
 
@@ -167,3 +168,17 @@ def seed_in_thread():
 def test_invalid_replaced_state(place, replace_state):
     with pytest.raises(UsageError, match="replaces the secret state"):
         run(task=place(replace_state), **OPTIONS)
+
+
+def test_invalid_global_seed_for_several_trainers_at_once():
+    with pytest.raises(UsageError, match="train_many sets a global seed"):
+        run(task=in_train_many(lambda: draw(42)), scoring="none", **OPTIONS)
+
+
+def test_only_the_newest_states_are_remembered_and_still_reveal_a_repetition(monkeypatch):
+    monkeypatch.setattr(default_generators, "_REMEMBERED_STATES", 2)
+    monkeypatch.setattr(default_generators, "_seeds_by_state", OrderedDict())
+    run(task=in_loop(draw), **OPTIONS)
+    assert len(default_generators._seeds_by_state) == 2
+    with pytest.raises(UsageError, match="replaces the secret state"):
+        run(task=in_loop(lambda: random.setstate(random.Random(0).getstate())), **OPTIONS)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from flobc.chain.reconfiguration import describe_progress
 from flobc.errors import UsageError, VerificationError
 from flobc.protocol.blocks import Block, CertifiedHeader, Closing, compute_header_digest
 from flobc.protocol.consensus.access_grants import count_approvals
@@ -468,3 +469,15 @@ def test_a_plan_that_names_a_plugin_is_valid_without_its_code() -> None:
     assert chain.state.params.trust.policy == name
     with pytest.raises(UsageError, match="allow it with --allow-rule unknown:policy "):
         chain.play_round()
+
+
+def test_the_operator_learns_what_a_plan_waits_for() -> None:
+    chain = ChangingChain()
+    plan = chain.build_plan([*chain.validators, NEWCOMERS[0]])
+    for validator in range(3):
+        assert describe_progress(chain.state, plan).startswith(f"{validator} of the 3 validators")
+        chain.approve(validator, plan)
+    assert f"the new validators {NEWCOMERS[0].public_key.hex()[:8]}" in describe_progress(chain.state, plan)
+    assert describe_progress(chain.state, chain.build_plan(round_timeout_ms=1_000)).startswith("0 of the 3")
+    chain.approve(NEWCOMERS[0], plan)
+    assert "waits for the blocks" in describe_progress(chain.state, plan)

@@ -11,13 +11,14 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
 
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.run_directory import load_genesis_file
-from flobc.errors import PACKAGES, DataError, FlobcError, TransientError, UsageError
+from flobc.errors import PACKAGES, DataError, TransientError, UsageError
 from flobc.node.peer_fetching import FetchedModels
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.encoding import encode
@@ -167,7 +168,7 @@ def test_help_names_every_variable(kind: type[ServiceSettings]) -> None:
         assert str(field.description) in text
 
 
-def start_service(error: FlobcError | None = None, arguments: tuple[str, ...] = ()) -> int:
+def start_service(error: Exception | None = None, arguments: tuple[str, ...] = ()) -> int:
     def run(settings: ServiceSettings, loop: EventLoop) -> None:
         loop.stop()
         loop.run()
@@ -449,3 +450,17 @@ def test_the_validators_addresses_follow_a_file(tmp_path: Path) -> None:
     assert read() == ["a:1", "b:2"]
     path.write_text("a:1\nc:3\n")
     assert read() == ["a:1", "c:3"]
+
+
+@pytest.mark.usefixtures("signals")
+def test_an_error_in_own_code_is_one_line_with_its_place(capsys: pytest.CaptureFixture[str]) -> None:
+    assert start_service(KeyError("age")) == EXIT_USAGE
+    assert f"flobc-node: The task's own code failed (KeyError: 'age', {__file__}:" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("signals")
+def test_an_error_without_own_code_keeps_its_traceback() -> None:
+    """A built-in function adds no line of this file to the traceback."""
+    broken: Any = getattr
+    with pytest.raises(TypeError, match="attribute name must be string"):
+        run_service("flobc-node", "Is a node.", LedgerSettings, broken, arguments=())

@@ -168,3 +168,22 @@ def test_code_gets_only_public_examples():
     with pytest.raises(UsageError, match="gets none of the site's data"):
         propose("lazy_proposal.py", Sample(write()))
     assert propose("lazy_proposal.py", Sample(write(), write("public.csv"))).genesis.model.size == 4
+
+
+@pytest.mark.parametrize(("column", "named"), [("age", "any of its columns"), ("outcome", "'outcome'")])
+def test_invalid_table_in_which_only_four_persons_differ(column, named):
+    with pytest.raises(UsageError, match=f"too few persons to describe {named}"):
+        describe(Sample(write(**{column: plant([1.5, 2.5, 3.5, 4.5], [0.5])})))
+
+
+def test_invalid_proposal_without_data_or_schema():
+    with pytest.raises(UsageError, match="give a --schema, or examples with --data"):
+        describe(Sample())
+
+
+@pytest.mark.parametrize(("persons", "is_shown"), [(4, False), (40, True)])
+def test_a_schema_of_categories_counts_as_public_only_without_a_rare_value_of_the_site(persons, is_shown):
+    own = write(age=plant(["ancient"] * persons, ["young", "adult", "old"]))
+    assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "own.json"]) == 0
+    sample = Sample(own, schema=Path("own.json"), has_budget=is_shown, is_schema_public=True)
+    assert ("ancient" in describe(sample)) == is_shown

@@ -1,6 +1,7 @@
 """What a harmless program can see in a study's real sandbox."""
 
 import json
+import shutil
 import subprocess
 import sys
 
@@ -9,8 +10,11 @@ import pytest
 from flobc.ports.sites import Assignment
 from flobc.site.directory import SiteDirectory, create_site
 from flobc.site.study_folder import StudyFolder
+from flobc.studies.documents import encode_document
+from flobc_site.__main__ import main
 from flobc_site.sandbox import LocalRunner
 from tests.support.running_sites import require_programs
+from tests.support.studies import FEDERATION
 
 LIST_FILES = """
 import json, os, sys
@@ -85,3 +89,25 @@ def test_a_study_writes_only_into_its_own_folder(tmp_path, place):
     sandbox = build_sandbox(tmp_path / "south", {"patients": write(tmp_path / "patients" / "rows.csv").parent})
     done = subprocess.run([*sandbox, "touch", place], capture_output=True, check=False)
     assert (done.returncode == 0) == (place == "/study/work/x")
+
+
+@pytest.mark.parametrize(
+    ("policy", "warning"),
+    [("sandbox: none", "approved code can read the site's key"), ("", "declines all studies with code")],
+)
+def test_a_site_warns_without_a_sandbox_and_refuses_a_wrong_id(policy, warning, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    directory = SiteDirectory(tmp_path / "south")
+    create_site(directory.root, "south", "", {"patients": str(write(tmp_path / "rows.csv"))}, 1)
+    directory.policy.write_text(directory.policy.read_text() + policy)
+    (tmp_path / "federation").write_bytes(encode_document(FEDERATION))
+    for name in ("nice", "redis-server", "valkey-server"):
+        if program := shutil.which(name):
+            (tmp_path / name).symlink_to(program)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(sys, "argv", ["flobc-site", "--dir", "south", "--federation", "federation", "--id", "00" * 32])
+    with pytest.raises(SystemExit, match=r"^2$"):
+        main()
+    first, second = capsys.readouterr().err.splitlines()
+    assert warning in first
+    assert second.startswith("flobc-site: The federation file cannot be used")

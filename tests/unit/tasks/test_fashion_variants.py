@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -10,11 +11,13 @@ import torch
 from torch import nn
 
 from flobc.data.mnist_files import find_image_set
+from flobc.errors import DataError
 from flobc.preparation.data_shards import build_shards
 from flobc.task_api.task import DataSource, Splits
 from flobc.tasks import get_task
-from flobc.tasks.fashion_variants import build_lenet
+from flobc.tasks.fashion_variants import build_lenet, build_small_cnn
 from tests.support.settings import make_settings
+from tests.unit.data.test_data import pack_idx
 
 needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
 
@@ -69,3 +72,18 @@ def test_niid_bench_trains_on_all_images_and_tests_on_none_that_validators_have(
     assert np.bincount(splits.validation.labels).tolist() == [200] * 10
     assert np.bincount(splits.test.labels).tolist() == [800] * 10
     assert not {row.tobytes() for row in splits.validation.features} & {row.tobytes() for row in splits.test.features}
+
+
+def test_the_small_network_fits_halved_images_and_has_running_statistics() -> None:
+    model = build_small_cnn()
+    assert model(torch.rand(5, 1, 14, 14)).shape == (5, 10)
+    assert any(name.endswith("running_mean") for name in model.state_dict())
+
+
+def test_invalid_data_set_with_too_few_images(tmp_path: Path) -> None:
+    folder = tmp_path / "fashion-mnist"
+    folder.mkdir()
+    (folder / "train-images-idx3-ubyte").write_bytes(pack_idx(np.zeros((3, 28, 28), np.uint8)))
+    (folder / "train-labels-idx1-ubyte").write_bytes(pack_idx(np.zeros(3, np.uint8)))
+    with pytest.raises(DataError, match="has 3 training images, but 22000 are needed"):
+        get_task("fashion-mnist:small").load(DataSource(directory=tmp_path))

@@ -431,3 +431,15 @@ def test_the_check_finds_what_makes_validators_disagree(kind: str, body: str, pr
 def test_the_check_finds_that_a_matrix_product_depends_on_the_processor(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check-rule", write_rule("return weights.astype(np.float32) @ updates"), "--json"]) == 4
     assert "older processor" in json.loads(capsys.readouterr().out)["problems"]
+
+
+@pytest.mark.slow
+def test_the_check_accepts_a_rule_that_waits_for_more_updates(capsys: pytest.CaptureFixture[str]) -> None:
+    """AGG-36."""
+    assert main(["check-rule", write_rule("return updates.max(axis=0) if len(updates) > 8 else None"), "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["problems"] == {}
+
+
+def test_a_pinned_package_that_is_missing_is_named() -> None:
+    lines = ["numpy>=1", "--no-index", "no-such-package==1.0 --hash=sha256:00"]
+    assert list(importing.list_unmet(lines)) == ["no-such-package==1.0 (not installed)"]
