@@ -7,6 +7,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
+
 from flobc.chain.locations import open_location, parse_ledgers
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
@@ -84,6 +86,12 @@ class ChainLocation:
         """Open the chain. **Raises** UsageError, DataError, TransientError."""
         tls = self.read_tls()
         return open_location(self.text, lambda: tls)
+
+    def open_for_command(self) -> ChainReader:
+        """Like ``open``, but close the reader when the command ends. An open client of Kafka keeps reconnecting."""
+        reader = self.open()
+        click.get_current_context().call_on_close(reader.close)
+        return reader
 
     def watch(self, genesis: Genesis | None = None) -> ChainReader:
         """Open the chain for a viewer that outlasts outages of ledgers.

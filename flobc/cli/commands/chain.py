@@ -90,7 +90,7 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
     """
     if only is not None and (first, last) != (None, None):
         raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
-    reader = location.open()
+    reader = location.open_for_command()
     if only is not None:
         first = last = require_height(only, "--height", reader.height)
     first, last = require_range(first, last, reader.height)
@@ -282,7 +282,7 @@ def export(
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     check_parent_folder(out)
-    reader = load_decryption_keys(location.open(), key_file, secrets)
+    reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
     find_study(reader)  # an invalid proof is not passed on
     with show_steps("exporting", console) as progress:
         try:

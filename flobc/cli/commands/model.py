@@ -95,7 +95,7 @@ def export(
     with release.forward(location, wait_s) as location:  # noqa: PLR1704 - the same chain, at a local address
         if wait_s:
             wait_for_block(location, None if height == "best" else height, wait_s, console)
-        reader = load_decryption_keys(location.open(), key_file, secrets)
+        reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
         require_chain_id(reader.genesis, chain_id)
         height = choose_height(reader, height, location.path, console)
         if height:
@@ -234,7 +234,7 @@ def evaluate(
         results = evaluate_export(given, data, partition_by or "")
         print_results(results.rows, results.notes, console)
         return
-    reader = load_decryption_keys(location.open(), key_file, secrets)
+    reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
     height = choose_height(reader, height, given, console)
     source = read_source(given) or DataSource(get_data_directory())
     source = DataSource(data_dir or source.directory, source.seed)
