@@ -3,8 +3,8 @@
 # VENV=DIR uses an environment of your own, which is then left as it is.
 VENV ?= .venv
 PYTHON ?= python3
-# The number of processes that run tests. The defaults are for two cores.
-WORKERS ?=
+# The number of processes that run tests. Tests also wait, so three processes fill two cores.
+WORKERS ?= 3
 # SKIPS=FILE fails on each skipped test that the file does not list, and prints what the test files cost.
 SKIPS ?=
 ARGS ?=
@@ -45,13 +45,13 @@ kafka: $(READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="
 PYTEST_OPTIONS = $(if $(SKIPS),--allowed-skips=$(SKIPS) --costs=build/costs/$@.tsv) $(ARGS)
 PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest
 
-# worksteal gives each process whole files, so fixtures are built once, and neither process idles at the end.
+# worksteal gives each process whole files, so fixtures are built once, and no process idles at the end.
 test: $(READY) ## the quick tests, about 3 minutes on 2 cores: make test ARGS="tests/unit -x"
-	@$(PYTEST) -n $(or $(WORKERS),2) --dist worksteal -m "not slow" --hypothesis-profile quick $(PYTEST_OPTIONS)
+	@$(PYTEST) -n $(WORKERS) --dist worksteal -m "not slow" --hypothesis-profile quick $(PYTEST_OPTIONS)
 
-# loadfile starts the servers of a file once. These tests often wait for a server, so two cores need three processes.
+# loadfile starts the servers of a file once.
 test-slow: $(READY) ## the other tests that CI runs, and all properties with more random examples
-	@$(PYTEST) -n $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder -m "slow or hypothesis" $(PYTEST_OPTIONS)
+	@$(PYTEST) -n $(WORKERS) --dist loadfile --no-loadscope-reorder -m "slow or hypothesis" $(PYTEST_OPTIONS)
 
 test-base: $(READY) ## build the wheel and use it in an empty folder; ARGS="--out dist" keeps it
 	@$(BIN)/python -m tools.check_base $(ARGS)

@@ -251,6 +251,7 @@ def test_a_block_in_the_wrong_place_is_never_accepted() -> None:
         server.stop(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
 def test_who_is_away_for_long_is_named(count: int) -> None:
     addresses = [get_free_address() for _ in range(count)]
@@ -296,6 +297,7 @@ def test_a_server_that_is_slow_to_read_its_store_keeps_its_stream(stores: Served
         server.stop(0)
 
 
+@pytest.mark.slow
 def test_a_server_that_hangs_is_given_up_at_the_deadline() -> None:
     stores = ServedChain()
     hanging = Flaky(stores.blocks)

@@ -73,6 +73,7 @@ def test_returns_blocks_with_their_bodies(ledger: Ledger) -> None:
     assert all(block.body.decisions for block in blocks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [1, 3])
 def test_follows_from_a_height_on(ledger: Ledger, start: int) -> None:
     blocks = ledger.stores.grow(3)
@@ -155,6 +156,7 @@ def test_a_wrong_model_is_never_accepted(ledger: Ledger) -> None:
         ledger.peer.get_model(block.header.model)
 
 
+@pytest.mark.slow
 def test_a_store_that_is_away_is_said_to_be_and_may_come_back(ledger: Ledger) -> None:
     blocks = ledger.stores.grow()
     for flaky in (ledger.blocks, ledger.states, ledger.models):

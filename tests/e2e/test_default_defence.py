@@ -31,6 +31,7 @@ def run(**options: Any) -> flobc.RunResult:
     return flobc.run(**{"task": OverlappingClouds(), **CHAIN, **options})
 
 
+@pytest.mark.slow
 def test_two_attackers_with_false_claims_do_not_hide_each_other() -> None:
     """AGG-W2, AGG-W10, JOINT-7: their long vectors cancel in the mean."""
     attack = "adaptive:direction=reverse,harm=2,cover=0,cancel=5,claim=30@0.34"
@@ -51,6 +52,7 @@ def test_a_false_claim_that_a_validator_praises_does_not_stop_learning() -> None
     assert measure("ipm:epsilon=0.4,claim=30") > measure("absent") - 0.03
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("attackers", "limit", "is_usable"), [(0.34, "1%", True), (0.67, "0%", False)])
 def test_a_block_states_the_model_with_its_running_statistics(attackers: float, limit: str, is_usable: bool) -> None:
     """AGG-16, JOINT-3: a third cannot falsify them. If a majority does, the next block shows the damage."""
@@ -82,6 +84,7 @@ def test_a_high_learning_rate_leaves_no_honest_trainer_out() -> None:
     assert "left_out" not in {notice["kind"] for notice in result.notices}
 
 
+@pytest.mark.slow
 def test_server_momentum_leaves_about_the_loss_of_fedavg() -> None:
     """JOINT-8, JOINT-9: without the backstop, it overshoots."""
 

@@ -36,6 +36,7 @@ def read_trials(output: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in (output / "trials").iterdir()}
 
 
+@pytest.mark.slow
 def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     output = tmp_path / "out"
     assert experiment(write(tmp_path), "--out", str(output), "--json") == 0

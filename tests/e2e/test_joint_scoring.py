@@ -184,6 +184,7 @@ def test_one_lying_validator_and_a_minority_of_trainers_do_not_stop_learning(tmp
     )
 
 
+@pytest.mark.slow
 def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_helps_them(tmp_path: Path) -> None:
     """JOINT-8: the loss stays near the first one, and the same chain without the backstop is lost."""
     text = (
@@ -196,6 +197,7 @@ def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_hel
     assert held[-1].header.loss <= 1.1 * held[0].header.loss < lost[-1].header.loss / 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_ms", [1_500, 2_500])
 def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: Path, at_ms: int) -> None:
     """JOINT-5: it crashes while the first round is scored, or while the second one is trained."""
@@ -232,6 +234,7 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
     assert asked
 
 
+@pytest.mark.slow
 def test_a_resumed_run_equals_an_uninterrupted_one_and_a_replay_has_no_novelty(tmp_path: Path) -> None:
     """JOINT-3: novelties need the model before the parent, which a resumed run must still have."""
     options = {"task": "digits:mlp", "trainers": 5, "epochs": 1, "attack": "free_rider:std=0@0.2", "workers": 1}

@@ -59,6 +59,7 @@ def test_invalid_privacy_settings_without_noise():
         run(task="synthetic", rounds=1, dp_clip=2)
 
 
+@pytest.mark.slow
 def test_nobody_can_compute_the_noise_of_a_run():
     """PRIV-14: the trainers' keys follow from the seed, which others can guess. Simulations are repeatable instead."""
     first, again = (run(**OPTIONS, seed=1).state.head.header.model for _ in range(2))
@@ -68,6 +69,7 @@ def test_nobody_can_compute_the_noise_of_a_run():
     assert simulated[0] == simulated[1] != simulated[2]
 
 
+@pytest.mark.slow
 def test_a_killed_run_repeats_its_noise(tmp_path):
     """PRIV-14: two updates with different noise would reveal more than one."""
     settings, task = resolve(read_values(OPTIONS))
@@ -92,6 +94,7 @@ def test_attackers_that_know_the_others_see_private_updates():
         assert max(norms) < 1.5 * min(norms), "a copy without noise would be much shorter"
 
 
+@pytest.mark.slow
 def test_a_resumed_run_counts_updates_that_came_too_late(tmp_path):
     """PRIV-16: no block contains them, but whoever has the directory can read them."""
     changes = {

@@ -67,6 +67,7 @@ def test_bap_does_not_wait_for_a_dead_trainer() -> None:
     assert all(item.duration_ms < TRAINED_MS for item in rounds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_a_trainer_that_dies_later_stalls_nothing(scheme: str) -> None:
     """SYNC: who was accepted once counts as active for ``liveness_rounds`` more blocks."""

@@ -84,6 +84,7 @@ def test_a_directory_changes_nothing(tmp_path: Path) -> None:
     assert in_memory.tests == on_disk.tests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_on_the_wall_clock_the_chain_verifies(scheme: str) -> None:
     """Real time orders the log anew each time; every order is a good one."""

@@ -77,6 +77,7 @@ def get_trust(simulation: Simulation, index: int) -> int:
     return simulation.run().core.trust.entries[simulation.trainer_key(index)].trust
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "forger", "fault"), FAULTS.values(), ids=FAULTS.keys())
 def test_invalid_payload_is_a_fault_of_its_trainer_alone(codec: str, forger: Forger, fault: Fault) -> None:
     """ROUND-8: every validator names the same fault, the trainer's trust falls to the floor."""
@@ -189,6 +190,7 @@ IGNORED: dict[str, Forger] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forger", IGNORED.values(), ids=IGNORED.keys())
 def test_invalid_payload_that_proves_nothing_is_ignored(forger: Forger) -> None:
     """ROUND-1 to ROUND-4: no vote, no penalty, for anyone could have sent it; the deadline closes the round."""

@@ -15,11 +15,11 @@ from flobc.protocol.trust import POLICIES
 from flobc.task_api.task import Task
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from tests.support.embedded import Simulation, build_settings
-from tests.support.selection import slow_except
 
 KIB = 1024
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "codec"),
     [
@@ -48,8 +48,9 @@ def test_every_rule_with_late_updates(rule: str, scheme: str) -> None:
     assert simulation.verify().height == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
-@pytest.mark.parametrize("scheme", slow_except(["bsp", "ssp", "bap"], "bap"))
+@pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_every_trust_policy_with_an_attacker(policy: str, scheme: str) -> None:
     """TRUST: never all zero, whoever attacks."""
     attacks = ("sign_flip:factor=3@0.25",)

@@ -94,8 +94,9 @@ def require_undisturbed(simulation: Simulation) -> None:
     require_one_word_each(simulation)
 
 
-@pytest.mark.parametrize("scheme", slow_except(SCHEMES, "bsp", "bap"))
-@pytest.mark.parametrize("part", slow_except(range(6), 0))
+@pytest.mark.slow
+@pytest.mark.parametrize("scheme", SCHEMES)
+@pytest.mark.parametrize("part", range(6))
 def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
     """Every sixth write, from another one in each part: all of them together."""
     straight, writes = run_straight(scheme)

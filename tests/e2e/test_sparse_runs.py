@@ -28,7 +28,6 @@ from flobc.protocol.roles.trainer import choose_residual
 from flobc.task_api.model_spec import build_model_spec
 from flobc.tasks import get_task
 from tests.support.dialogue import Chain, build_params, digest
-from tests.support.selection import slow_except
 from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.e2e
@@ -40,7 +39,8 @@ def run_sparse(**parameters):
     return run(**{"task": TASK, "codec": "sparse:density=0.25", "task_noise": "seeded", "rounds": 6, **parameters})
 
 
-@pytest.mark.parametrize("participation", slow_except(["100%", "50%"], "50%"))
+@pytest.mark.slow
+@pytest.mark.parametrize("participation", ["100%", "50%"])
 @pytest.mark.parametrize("codec", [{}, {"codec": "sign"}], ids=["sparse", "sign"])
 def test_residuals_survive_a_restart(tmp_path: Path, participation: str, codec: dict) -> None:
     """AGG-15, AGG-52: the resumed run makes the same blocks, and anyone can recompute them."""

@@ -109,6 +109,7 @@ def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, co
     assert encoded.norm == math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in decoded) * 2**48))
 
 
+@pytest.mark.slow
 @given(kinds, seeds, st.integers(1, 500), st.integers(0, 300))
 def test_a_head_is_encoded_as_int16_between_the_signs_and_the_statistics(
     kind: str, seed: int, chunk_size: int, head: int
@@ -143,6 +144,7 @@ def test_the_head_is_the_small_end_of_a_model(sizes: tuple[int, ...], head: int)
     assert spec.count_head() == head
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sign", "sparse"])
 @given(kind=kinds, seed=seeds, count=st.integers(1, 300), shift=shifts, data=st.data())
 def test_changed_bytes_are_refused_or_the_only_ones_for_their_values(

@@ -58,6 +58,7 @@ ANY["Genesis"] = ANY["Genesis"].map(lambda one: dataclasses.replace(one, metric=
 ANY_RECORD = st.one_of(*(ANY[cls.__name__] for cls in RECORDS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(CLASSES))
 def test_round_trip(name):
     """WIRE-1: decode undoes encode."""

@@ -217,6 +217,7 @@ def test_centers_are_the_definition(name, shares_of, given_round):
     assert result.model.tolist() == expected_mean(given_round, taking, mine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in RULE_NAMES if name not in ("median", "trimmed_mean")])
 @given(given_round=rounds(), data=st.data())
 def test_the_stated_share_is_the_real_share(name, given_round, data):
@@ -255,6 +256,7 @@ def test_a_verifier_without_payloads_accepts_true_shares_and_no_inflated_one(nam
     assert not is_possible(replace(stated, values=(sum(weights) + 1, *stated.values[1:])))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RULE_NAMES)
 @given(given_round=rounds(), data=st.data())
 def test_order_does_not_matter(name, given_round, data):
@@ -267,6 +269,7 @@ def test_order_does_not_matter(name, given_round, data):
     assert first.shares.rule_used == second.shares.rule_used
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RULE_NAMES)
 @given(given_round=rounds(), extra=st.lists(coordinates, min_size=5, max_size=5))
 def test_weight_zero_takes_no_part(name, given_round, extra):

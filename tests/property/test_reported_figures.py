@@ -121,6 +121,7 @@ def test_classes(loss, last, classes, unknown, seed, count):
     check(loss, linear(classes, last), Examples(features, labels), table, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("width", [1, 3])
 @pytest.mark.parametrize(
     ("loss", "last"),

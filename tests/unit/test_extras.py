@@ -19,7 +19,6 @@ from flobc.cli.main import main
 from flobc.errors import MissingExtraError
 from flobc.extras import EXTRAS, explaining_missing_extras, require_extras
 from flobc.version import __version__
-from tests.support.selection import slow_except
 from tests.support.small_chain import build_chain
 from tools.lock import PARTS
 
@@ -46,6 +45,7 @@ def test_the_table_has_every_extra_and_each_of_its_packages() -> None:
             assert any(line.startswith(paths) for line in record.splitlines()), package
 
 
+@pytest.mark.slow
 def test_the_base_reads_and_verifies_a_chain(tmp_path: Path) -> None:
     build_chain(tmp_path / "chain")
     program = """
@@ -65,7 +65,8 @@ for line in ("run --dir new", "up --dir new", "verify ledger:7100", "experiment 
     assert not (tmp_path / "new").exists()
 
 
-@pytest.mark.parametrize("role", slow_except(["trainer", "validator", "ledger", "explorer"], "validator", "explorer"))
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["trainer", "validator", "ledger", "explorer"])
 def test_each_program_starts_without_torch_and_tells_its_settings(role: str, tmp_path: Path) -> None:
     """The validator's process that talks to others does not load torch either."""
     assert PROJECT["scripts"][f"flobc-{role}"] == f"flobc_{role}.__main__:main"

@@ -14,6 +14,7 @@ from tools.sizing import Deployment
 ROUNDS = 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "bap"])
 @pytest.mark.parametrize(("trainers", "validators"), [(2, 1), (2, 4), (7, 3), (12, 4), (6, 10)])
 def test_blocks_states_and_log_have_the_predicted_size(trainers: int, validators: int, scheme: str) -> None:

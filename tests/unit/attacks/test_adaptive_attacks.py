@@ -147,6 +147,7 @@ def test_every_attack_can_claim_more_examples(tmp_path: Path) -> None:
     assert list_claims("adaptive:cancel=1,claim=2@0.5") == true[:3] + [2 * true[5]] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("direction", DIRECTIONS)
 def test_every_direction_harms_plain_averaging(direction: str) -> None:
     def measure(attack: str) -> float:

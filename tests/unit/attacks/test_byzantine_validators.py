@@ -8,7 +8,6 @@ from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.chain.seeded_keys import derive_identity
 from flobc.protocol.quorum import get_quorum
-from tests.support.selection import slow_except
 from tests.support.simulations import simulate_text
 
 SIMULATION = """
@@ -29,8 +28,9 @@ def simulate_liars(directory, attack, validators=4, share=0.25, more=""):
     return actual, [blocks.get(height) for height in range(1, actual.state.height + 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", [name for name in VALIDATOR_ATTACKS if name != "equivocating"])
-@pytest.mark.parametrize(("validators", "liars"), slow_except([(4, 1), (7, 2)], (4, 1)))
+@pytest.mark.parametrize(("validators", "liars"), [(4, 1), (7, 2)])
 def test_every_score_lies_in_the_range_of_the_honest_votes(tmp_path, attack, validators, liars) -> None:
     # ROUND-10
     _, blocks = simulate_liars(tmp_path, attack, validators, liars / validators)

@@ -43,6 +43,7 @@ class Ledger:
         assert self.chain.sent == sent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "interval"), [("sparse", 63), ("int16", 16), ("float32", 16)])
 def test_only_steps_arrive_and_the_stores_stay_bounded(codec: str, interval: int) -> None:
     """AGG-53."""

@@ -158,6 +158,7 @@ def test_every_source_leads_to_the_identical_head(
     assert (again.head, again.written, again.found) == (report.head, 0, ROUNDS)
 
 
+@pytest.mark.slow
 def test_an_interrupted_rebuild_goes_on_where_it_was(root: Path) -> None:
     interrupted = 0
     for writes in range(100):

@@ -33,6 +33,7 @@ def test_promtool_finds_the_rules_sound() -> None:
     run_promtool("check", "rules", *map(str, RULES))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
 def test_alerts_fire_and_stay_silent(path: Path) -> None:
     run_promtool("test", "rules", str(path))

@@ -25,6 +25,7 @@ def test_every_option_may_be_given_with_its_default() -> None:
     assert arguments[-len(options) :] == options
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, item in PARAMETERS.items() if item.owner])
 def test_every_argument_of_a_rule_may_be_given_with_its_default(name: str) -> None:
     item = PARAMETERS[name]
@@ -47,6 +48,7 @@ def test_parameters_that_the_chart_sets_are_refused_as_options() -> None:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "named"),
     [

@@ -350,6 +350,7 @@ def test_every_key_is_used() -> None:
             assert f".{key}" in templates or f'"{key}"' in templates, path
 
 
+@pytest.mark.slow
 def test_what_is_made_from_the_chart_is_what_is_committed() -> None:
     command = [sys.executable, "-m", "tools.charts", "--check"]
     run = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, check=False)

@@ -30,6 +30,7 @@ def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str
     assert "digits\\x1b[2J" in out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "needed"),
     [
@@ -50,6 +51,7 @@ def test_a_command_loads_only_what_it_needs(command: str, needed: set[str], tmp_
     assert costly & set(done.stdout.splitlines()[-1].split()) <= needed
 
 
+@pytest.mark.slow
 def test_the_help_of_no_command_loads_torch() -> None:
     """Loading it takes seconds, and the ledger's image does not have it."""
     code = "import sys, tests.support.command_line as line; list(line.list_commands()); print('torch' in sys.modules)"

@@ -85,6 +85,7 @@ def test_an_option_changes_its_field_and_no_other(parameter: Parameter) -> None:
     assert parameter.show(parameter.get(after)) == sample(parameter), "what is shown is what was given"
 
 
+@pytest.mark.slow
 @by_name
 def test_an_option_is_a_key_of_scenarios_too(parameter: Parameter) -> None:
     """Of ``run`` or of ``training``, in the same words."""

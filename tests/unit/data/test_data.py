@@ -246,6 +246,7 @@ def test_invalid_npz(tmp_path, arrays, message):
         read_examples(tmp_path / "own.npz")
 
 
+@pytest.mark.slow
 def test_invalid_npz_of_any_damage(tmp_path):
     """Whatever zipfile, zlib or numpy makes of a flipped byte is one sentence."""
     path = tmp_path / "own.npz"

@@ -46,6 +46,7 @@ def examples(tmp_path):
     return open_examples(write_stripes(tmp_path, 30))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_norm", [False, True])
 def test_training_and_scoring_equal_those_with_arrays(examples, has_norm):
     task = TorchTask("stripes", lambda: build_model(*[nn.BatchNorm2d(2)] * has_norm), None, SETTINGS)

@@ -9,7 +9,6 @@ import pytest
 
 from flobc.explorer import app as limiting
 from tests.support.explored import PATIENCE_S, Viewer, explored
-from tests.support.selection import slow_except
 from tests.support.waiting import NEVER_S
 
 SHORT_S = 0.3
@@ -39,19 +38,16 @@ def read_until(connection: socket.socket, words: bytes) -> None:
         data += piece
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "half",
-    slow_except(
-        [
-            b"",
-            b"GET / HTTP/1.1\r\nHost: a",
-            b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\n",
-            b"POST /verify HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n",
-            b"POST /training/compare HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n",
-        ],
+    [
+        b"",
         b"GET / HTTP/1.1\r\nHost: a",
+        b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\n",
         b"POST /verify HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n",
-    ),
+        b"POST /training/compare HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n",
+    ],
 )
 def test_who_does_not_send_a_whole_request_in_time_is_hung_up_on(half: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limiting, "HEAD_S", SHORT_S)

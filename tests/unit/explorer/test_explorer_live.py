@@ -46,6 +46,7 @@ def test_viewers_are_told_of_each_new_block() -> None:
         assert viewer.explorer.queries.measure_rate() is not None
 
 
+@pytest.mark.slow
 def test_a_chain_without_blocks_has_pages_too() -> None:
     with explored(0) as viewer:
         for path in ("/", "/blocks", "/trainers", "/validators", "/training", "/verify", "/blocks.csv", "/updates.csv"):

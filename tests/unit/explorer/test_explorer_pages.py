@@ -276,6 +276,7 @@ def test_who_asks_for_a_model_while_another_is_sent_is_told_to_come_again(viewer
         assert np.frombuffer(first.result().content[-16:], "<f4").tolist() == [7] * 4
 
 
+@pytest.mark.slow
 def test_so_many_threads_ask_the_source_at_once_and_no_more(viewer: Viewer, monkeypatch: pytest.MonkeyPatch) -> None:
     get, lock, is_above, now, maximum = viewer.explorer.reader.read_block, threading.Lock(), threading.Event(), [0], [0]
     is_full = threading.Event()

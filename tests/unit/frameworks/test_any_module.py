@@ -289,6 +289,7 @@ MODELS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 def test_results_depend_on_no_earlier_call_and_no_thread(name):
     examples = build_examples()

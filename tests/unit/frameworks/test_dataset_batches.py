@@ -200,6 +200,7 @@ def test_removing_an_example_changes_no_other_private_gradient():
     np.testing.assert_array_equal(compute(Noisy())[1:], compute(Noisy(first=1)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"partition": "dirichlet:0.5"}, {"dp_epsilon": 8}], ids=str)
 def test_a_run_holds_a_batch_at_a_time(options, caplog):
     alive = weakref.WeakValueDictionary()

@@ -98,6 +98,7 @@ def test_same_inputs_give_same_bytes(name):
     assert task.train(start, examples, SETTINGS, 11).vector.tobytes() != first.vector.tobytes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 def test_threads_do_not_disturb_each_other(name):
     """Eight trainings on two threads at once equal the same eight one after the other."""

@@ -234,6 +234,7 @@ def test_one_enormous_number_does_not_make_all_others_alike(name):
     assert np.linalg.norm(model) < np.linalg.norm(attacker) / 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [7, 130])
 @pytest.mark.parametrize("name", RULE_NAMES)
 def test_encoded_updates_are_aggregated_like_arrays(name, count):

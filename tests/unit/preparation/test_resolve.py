@@ -174,6 +174,7 @@ def test_every_way_in_gives_the_same_settings(ways: WaysIn, tmp_path: Path, requ
     assert is_applied(chains["keywords"]["params"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("request_", "sentence"),
     [

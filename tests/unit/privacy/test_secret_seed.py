@@ -72,6 +72,7 @@ def count_models(build_task: Callable[[], Task], **options: Any) -> int:
     return len({run(task=build_task(), rounds=1, **OPTIONS, **options).vector.tobytes() for _ in range(2)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", NOISY)
 def test_a_second_run_cannot_repeat_the_noise_unless_it_is_seeded(kind: str) -> None:
     assert count_models(NOISY[kind]) == 2

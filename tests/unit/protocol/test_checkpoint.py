@@ -51,6 +51,7 @@ def test_a_log_without_its_beginning_gives_the_same_state(scheme: str) -> None:
         assert fingerprint(state) == fingerprint(whole)
 
 
+@pytest.mark.slow
 def test_a_wrong_offset_certifies_no_further_block() -> None:
     """CHAIN-20: the next header's log digest shows that a record was left out or read twice."""
     chain = play("bap")

@@ -69,6 +69,7 @@ def test_a_vote_that_comes_after_its_round_is_not_due() -> None:
     assert not rules.are_votes_due(role, chain.state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [0, 1])
 @pytest.mark.parametrize("absent", [0, 1])
 @pytest.mark.parametrize("scheme", SCHEMES)

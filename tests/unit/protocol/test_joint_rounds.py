@@ -310,6 +310,7 @@ def test_any_harm_costs_trust():
     assert chain.trust(0) == INITIAL_TRUST * (1 - 0.01 / 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.04, 0.2, 5), (-0.07, 0.125, 5), (-0.1, 0.1, 4)])
 def test_lasting_harm_takes_all_weight_only_if_it_is_as_large_as_a_usual_gain(score, trust, accepted):
     """TRUST-20, TRUST-22: an honest site's gains can be slightly negative for long, and it is not left out for that."""

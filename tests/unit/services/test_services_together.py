@@ -201,6 +201,7 @@ class FullDisk(MemorySeals):
         raise FlobcError("the disk is full")
 
 
+@pytest.mark.slow
 def test_a_failing_store_ends_the_service_that_has_it(simulation: ServiceSimulation) -> None:
     """ROUND-15: what could not be kept is not published, and three of four go on."""
     simulation.validator_seals[3] = FullDisk()

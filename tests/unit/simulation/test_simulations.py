@@ -28,6 +28,7 @@ def test_a_quiet_simulation_learns() -> None:
     assert [row.summary.accepted for row in actual.results.trainers] == [3, 3, 3, 3]
 
 
+@pytest.mark.slow
 def test_one_seed_gives_one_chain_and_another_one_another() -> None:
     heads = [simulate_text(TINY.replace("rounds", f"seed: {seed}, rounds")).results.head for seed in (1, 1, 2)]
     assert heads[0] == heads[1] != heads[2]
@@ -41,6 +42,7 @@ def test_slow_links_and_trainers_cost_virtual_time() -> None:
     assert slow_work > quick + 3 * 1_500
 
 
+@pytest.mark.slow
 def test_bsp_waits_for_stragglers_and_bap_does_not() -> None:
     straggling = "speeds: {stragglers: [{share: 20%, factor: 10}]}"
     bsp = simulate_text(BAP.replace("sync: bap, majority_ratio: 60%, round_timeout: 5s", "sync: bsp") + straggling)
@@ -135,6 +137,7 @@ def test_only_a_share_is_awake_and_takes_turns() -> None:
     assert 10 < len(trained) < 30
 
 
+@pytest.mark.slow
 def test_lost_doubled_and_reordered_messages_change_no_record_twice() -> None:
     rough = "network: {loss: 20%, retry: 100ms, duplication: 50%, reordering: 50%, held_back: 200ms}"
     actual = simulate_text(BAP + rough)

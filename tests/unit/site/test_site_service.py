@@ -91,6 +91,7 @@ def test_a_study_gets_its_own_keys_and_one_data_set(standing):
     assert not any(secret in public for secret in (seed.encode(), b"PRIVATE KEY", encode_key(b"").strip().encode()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stored", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("write", [1, 2, 3, 4])
 def test_a_site_that_is_killed_at_any_write_resumes_with_one_consent(budgeted, monkeypatch, write, is_stored):

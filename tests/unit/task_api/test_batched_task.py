@@ -120,6 +120,7 @@ def test_a_task_says_which_models_it_prefers_many_of(name: str) -> None:
     assert prefers_many(TASKS[name], build_shard(8, 0)) == (name in TOGETHER)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TASKS)
 def test_many_at_once_are_trained_as_one_by_one(name: str) -> None:
     task, counts = TASKS[name], [20, 33, 7, 33]
