@@ -1,6 +1,7 @@
 """Labels and outputs that are not one row of numbers give the figures of a plain computation."""
 
 from functools import partial
+from importlib import import_module
 
 import numpy as np
 import pytest
@@ -9,8 +10,6 @@ from sklearn.metrics import r2_score
 from torch import nn
 from torch.nn import functional
 from torch.utils.data import DataLoader, default_collate
-from torchmetrics.classification import BinaryAccuracy
-from torchmetrics.detection import IntersectionOverUnion
 
 from flobc import DatasetExamples, FlobcError, Objective, Splits, TorchTask, TrainSettings, run, split_three_ways
 
@@ -77,6 +76,7 @@ def test_invalid_partition_by_labels_that_are_dictionaries():
 
 
 @pytest.mark.parametrize("batch_size", [1, 5])
+@pytest.mark.slow
 def test_each_image_has_its_own_number_of_boxes(batch_size):
     def describe(row, count):
         box = row / 4 + torch.tensor([0, 0, 3, 3])
@@ -92,13 +92,14 @@ def test_each_image_has_its_own_number_of_boxes(batch_size):
 
     items = [(row, describe(row, 1 + index % 3)) for index, row in enumerate(ROWS[:12])]
     loader = DataLoader(items, batch_size, collate_fn=lambda batch: tuple(zip(*batch, strict=True)))
-    metrics = {"overlap": IntersectionOverUnion(), "distance": distance}
+    detection = import_module("torchmetrics.detection")  # the import takes seconds
+    metrics = {"overlap": detection.IntersectionOverUnion(), "distance": distance}
     task = TorchTask("t", lambda: Detector(4, 4), lambda _: Splits(*[loader] * 3), loss=distance, metrics=metrics)
     result = run_briefly(task=task)
     images, labels = loader.collate_fn(items)
     outputs, last = result.model(images), result.history[-1]
     assert [last["loss"], last["distance"]] == pytest.approx([distance(outputs, labels).item()] * 2, abs=1e-5)
-    assert last["overlap"] == pytest.approx(IntersectionOverUnion()(outputs, labels)["iou"].item(), abs=1e-5)
+    assert last["overlap"] == pytest.approx(detection.IntersectionOverUnion()(outputs, labels)["iou"].item(), abs=1e-5)
     assert result.blocks[-1].header.metric / 1e6 == pytest.approx(result.history[-2]["overlap"], abs=1e-5)
 
 
@@ -141,7 +142,6 @@ def test_counts_are_compared_with_rates_and_not_their_logarithms():
     ("loss", "metrics", "message"),
     [
         (nn.SoftMarginLoss(), (), "takes 1 and -1"),
-        ("mse", BinaryAccuracy(), "the loss is one for numbers"),
         ("mse", lambda gt, found: 0, "takes 'gt' first"),
         ("mse", lambda observed, predicted: 0, "takes 'observed' first"),
     ],
@@ -149,6 +149,13 @@ def test_counts_are_compared_with_rates_and_not_their_logarithms():
 def test_invalid_loss_or_metric_that_would_misread_flags(loss, metrics, message):
     with pytest.raises(FlobcError, match=message):
         measure(lambda scores: scores[:, 0], (ROWS[:, 0] > 0).float(), loss, metrics)
+
+
+@pytest.mark.slow
+def test_invalid_metric_of_torchmetrics_that_would_misread_numbers():
+    accuracy = import_module("torchmetrics.classification").BinaryAccuracy()
+    with pytest.raises(FlobcError, match="the loss is one for numbers"):
+        measure(lambda scores: scores[:, 0], (ROWS[:, 0] > 0).float(), "mse", accuracy)
 
 
 def test_answers_that_are_nan_are_counted():
