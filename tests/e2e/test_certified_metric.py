@@ -49,6 +49,7 @@ def test_name_and_direction_need_no_data_and_are_not_guessed(metrics, expected):
     assert build_task(metrics).get_chain_metric() == expected
 
 
+@pytest.mark.slow
 def test_blocks_state_the_metric_and_readers_name_it(tmp_path, capsys):
     root = tmp_path / "run"
     result = run_briefly(task=build_task({"mae": sk.mean_absolute_error}), directory=root, monitor="mae", patience=2)

@@ -70,6 +70,7 @@ def test_a_block_states_the_model_with_its_running_statistics(attackers: float, 
     assert (accuracy > 0.9) == is_usable
 
 
+@pytest.mark.slow
 def test_noise_buys_a_free_rider_no_contribution() -> None:
     rows = run(attack="free_rider:std=0.02@0.17").contribution
     (rider,) = (row["contribution"] for row in rows if row["attack"])

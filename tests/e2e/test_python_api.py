@@ -30,6 +30,7 @@ def load_sick(source: DataSource) -> Splits:
 REGRESSION = TorchTask("sick", lambda: nn.Linear(10, 1), load_sick, TrainSettings(learning_rate=0.1), loss="mse")
 
 
+@pytest.mark.slow
 def test_an_attacked_run_in_memory() -> None:
     rows: list[dict[str, object]] = []
     result = run(**ATTACKED, callbacks=rows.append)  # type: ignore[arg-type]

@@ -127,6 +127,7 @@ def test_as_many_silent_validators_as_are_tolerated_stop_nothing(
     assert not missing & {seal.validator for block in simulation.blocks for seal in block.certificate}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_one_silent_validator_too_many_stops_the_chain_and_says_so(scheme: str) -> None:
     """Safety before liveness: no block, no fork, a sentence; when the validator is back, the chain goes on."""

@@ -104,6 +104,7 @@ def test_under_bsp_without_trust_the_wall_clock_leads_to_the_same_models() -> No
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp"])
 def test_real_deadlines_close_rounds_too(scheme: str) -> None:
     """SYNC-6, SYNC-7: a period of a tenth of a second is waited for and no longer."""

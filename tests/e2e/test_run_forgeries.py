@@ -122,6 +122,7 @@ def test_invalid_huge_update_breaks_the_norm_bound() -> None:
     assert all(item.weight == 0 for item in others)
 
 
+@pytest.mark.slow
 def test_invalid_norm_cap_bounds_the_first_round() -> None:
     """ROUND-7: a cap in genesis bounds updates before there is a median."""
     simulation = Simulation(build_settings("bsp"))
@@ -255,6 +256,7 @@ def replay(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
     return [resign(mine[0], run.get_identity(FORGER), mine[0].chunks, base_height=base, k=payload.header.k)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["ssp", "bap"])
 def test_a_replayed_payload_is_a_duplicate_within_the_window(scheme: str) -> None:
     """ROUND-11: a new header does not make an old payload new."""

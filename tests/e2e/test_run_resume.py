@@ -217,6 +217,7 @@ def test_a_torn_log_and_half_written_files_do_not_stop_a_run(tmp_path: Path) -> 
     assert verify_chain(open_chain(root), full=True).complete
 
 
+@pytest.mark.slow
 def test_a_finished_run_can_be_extended_any_number_of_times(tmp_path: Path) -> None:
     """One long run makes the same blocks as many short ones."""
     root = tmp_path / "run"

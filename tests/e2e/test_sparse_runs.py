@@ -195,6 +195,7 @@ def test_what_does_not_fit_the_codec_is_refused(tmp_path: Path, given: dict, mes
     assert not (tmp_path / "run").exists()
 
 
+@pytest.mark.slow
 def test_privacy_costs_the_same_with_sparse_updates() -> None:
     """PRIV-15: the codec only processes what already has its noise."""
     given = {"task": "digits:softmax", "dp_epsilon": 8, "rounds": 3}

@@ -57,6 +57,7 @@ def build_recording(used):
     return replace(TASK, train_model=loop)
 
 
+@pytest.mark.slow
 def test_trainers_and_validators_follow_a_plan_from_the_next_block_on(tmp_path, caplog):
     """CHAIN-34. Validators train with the round 0."""
     used = {}

@@ -325,6 +325,7 @@ def test_log_that_ends_at_a_record_leaves_the_rest_to_certificates(small_chain: 
     assert report.head == verify(small_chain).head
 
 
+@pytest.mark.slow
 def test_every_prefix_of_the_log_is_an_incomplete_but_honest_chain(small_chain: Path, tmp_path: Path) -> None:
     """CHAIN-11: wherever a crash cuts the log, nothing is called forged and nothing complete."""
     root = chain.copy_chain(small_chain, tmp_path / "run")
@@ -453,6 +454,7 @@ def list_vouched_files(root: Path) -> list[Path]:
     return [root / "genesis", root / "log", *sorted(root.glob("blocks/*")), *sorted(root.glob("models/*")), *payloads]
 
 
+@pytest.mark.slow
 @given(data=st.data())
 def test_any_flipped_byte_of_a_run_is_noticed(shaken_chain: Path, data: st.DataObject) -> None:
     """Unlike an export's, these files have no checksum but the chain's own digests."""

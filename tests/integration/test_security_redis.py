@@ -123,6 +123,7 @@ def test_certificates_are_asked_for_on_both_sides(redis: SecureRedis, tls: TlsSe
         expect_refusal(RedisClient(settings).get_info, "No TLS connection to Redis", redis.address)
 
 
+@pytest.mark.slow
 def test_renewed_files_are_used_by_the_next_connection(redis: SecureRedis, tls: TlsSettings, tmp_path: Path) -> None:
     """As cert-manager renews them in a mounted Secret, without a restart of the service."""
     other = build_tls(build_authority(tmp_path / "other"), "client")

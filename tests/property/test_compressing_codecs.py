@@ -205,6 +205,7 @@ def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
     assert [source.compute_norm(at) for at in range(5)] == given["norms"]
 
 
+@pytest.mark.slow
 def test_the_memory_of_the_mean_hardly_grows_with_the_updates() -> None:
     layout = Layout.uniform(5_000_000)
     model = draw("normal", 0, layout.size)
@@ -247,6 +248,7 @@ def test_every_target_has_a_step_and_gives_a_valid_model(name: str, models: list
         assert residual is None or all(value == 0 or SMALLEST <= abs(value) < LARGEST for value in residual.tolist())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CODEC_NAMES)
 def test_steps_do_not_depend_on_the_threads_and_reach_their_target(name: str) -> None:
     """AGG-9, AGG-52."""

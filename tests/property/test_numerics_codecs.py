@@ -80,6 +80,7 @@ def test_receivers_decode_what_the_sender_says(codec, delta, chunk_size):
         assert len(chunk) == count_chunk_bytes(bounds, LAYOUT, get_codec(codec))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", CODEC_NAMES)
 @given(delta=deltas, base=deltas)
 def test_a_base_is_subtracted(codec, delta, base):

@@ -71,6 +71,7 @@ def build_live(root: Path, first: int) -> Segment:
     return Segment(first, ROUNDS, lambda: LiveReader(root, first, ROUNDS))
 
 
+@pytest.mark.slow
 def test_parts_and_the_live_rest_are_one_chain(root: Path, tmp_path: Path) -> None:
     whole = verify_chain(open_chain(root), full=False)
     names = [archive(root, tmp_path, first, height).parts for first, height in ((1, 3), (2, 4), (4, 7))]
@@ -114,6 +115,7 @@ def test_only_blocks_that_no_log_covers_are_reported(root: Path, tmp_path: Path)
     assert [warning.partition(".")[0] for warning in report.warnings] == ["The log is too short to cover blocks 6 to 9"]
 
 
+@pytest.mark.slow
 def test_each_part_can_be_verified_alone(root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     models = recompute_models(root)
     monkeypatch.setattr(LiveReader, "model", lambda self, digest: models.get(digest))

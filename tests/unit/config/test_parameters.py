@@ -73,6 +73,7 @@ def read_sample(parameter: Parameter) -> dict[str, object]:
     return dict(parse_parameters([*command, *words]).items())
 
 
+@pytest.mark.slow
 @by_name
 def test_an_option_changes_its_field_and_no_other(parameter: Parameter) -> None:
     before = {name: item.default for name, item in PARAMETERS.items()} | {

@@ -52,6 +52,7 @@ def viewing(root: Path, annotations: Annotations) -> Iterator[httpx.Client]:
         server.stop()
 
 
+@pytest.mark.slow
 def test_trainers_have_names_counts_and_marks(root: Path) -> None:
     reader = open_chain(root)
     blocks = [block for height in range(1, ROUNDS + 1) if (block := reader.block(height)) is not None]

@@ -145,6 +145,7 @@ def test_a_block_that_the_ledger_has_lost_is_named_and_waited_for() -> None:
         simulation.shut()
 
 
+@pytest.mark.slow
 def test_a_block_that_is_changed_later_is_marked_when_it_is_looked_at() -> None:
     with explored(4) as viewer:
         assert "BROKEN" not in viewer.get("/blocks/2").text
@@ -206,6 +207,7 @@ def read_total(metrics: Metrics, name: str, **labels: str) -> float:
     return scrape(metrics).get((name, tuple(sorted(labels.items()))), 0.0)
 
 
+@pytest.mark.slow
 def test_requests_viewers_and_verifications_are_counted() -> None:
     """By the page's address with names for what differs: what strangers ask for must not become a label."""
     metrics = Metrics()

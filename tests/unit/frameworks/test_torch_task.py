@@ -81,6 +81,7 @@ def build_task(name):
     return TorchTask(name, MODELS[name], unavailable, SETTINGS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 def test_same_inputs_give_same_bytes(name):
     """Neither the global generator, nor an earlier call, nor another task object changes a byte."""

@@ -204,6 +204,7 @@ def test_its_state_moves_on_the_loop_alone() -> None:
     trainer.follower.stop(10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("height", range(ROUNDS))
 @pytest.mark.parametrize("name", FORGERIES)
 def test_a_forged_block_is_never_told_and_the_genuine_one_is_taken_later(name: str, height: int) -> None:

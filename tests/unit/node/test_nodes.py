@@ -67,6 +67,7 @@ def test_each_seal_is_saved_once_and_before_it_is_in_the_log() -> None:
         assert positions.get(seal, length) >= length
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "maximum"), [(64, 64), (2, 2), (1, 1)])
 def test_votes_travel_together_up_to_the_batch_limit(limit: int, maximum: int) -> None:
     """ROUND-5: one signature for many votes."""

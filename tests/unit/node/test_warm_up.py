@@ -19,6 +19,7 @@ CHANGES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changes", CHANGES, ids=str)
 def test_every_codec_rule_and_optimiser_can_warm_up(changes: dict[str, Any]) -> None:
     for params in (build_params(), build_joint_params()):

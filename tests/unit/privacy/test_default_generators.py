@@ -102,6 +102,7 @@ def test_a_seed_before_the_run_does_not_reach_a_training_and_is_kept(place):
     assert not set(after) & set(drawn)
 
 
+@pytest.mark.slow
 def test_the_noise_of_differential_privacy_ignores_global_seeds():
     runs = [run(task=in_dataset(lambda: draw(42)), dp_epsilon=8, scoring="none", **OPTIONS) for _ in range(2)]
     assert (runs[0].vector != runs[1].vector).any()

@@ -38,6 +38,7 @@ def read(chain: Chain, start: ChainState, records: list[bytes]) -> tuple[ChainSt
     return state, actual
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap", "adaptive"])
 def test_a_log_without_its_beginning_gives_the_same_state(scheme: str) -> None:
     """CHAIN-20."""

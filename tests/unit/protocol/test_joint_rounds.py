@@ -590,6 +590,7 @@ def test_the_limit_is_loose_while_running_statistics_lag():
     assert limits == pytest.approx([1.01 * mean for mean in (1.75, 1.5, 1.25, 1.0)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parents", "model", "is_refused"),
     [

@@ -215,6 +215,7 @@ def test_a_running_ledger_learns_each_step_from_the_locked_round_before_its_bloc
     assert announced == [(block.height, block.header.model_step) for block in LONG.blocks]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_held", [True, False])
 def test_a_running_ledger_fetches_steps_and_no_block_waits_for_the_optimisers_state(is_held: bool) -> None:
     """AGG-44, AGG-53."""

@@ -49,6 +49,7 @@ def simulation(tmp_path: Path, kept: KeptSpans) -> Iterator[ServiceSimulation]:
     made.stop()
 
 
+@pytest.mark.slow
 def test_an_update_has_one_trace_from_its_training_to_its_block(simulation: ServiceSimulation, kept: KeptSpans) -> None:
     simulation.start()
     simulation.wait_for_height(ROUNDS)

@@ -34,6 +34,7 @@ def test_one_seed_gives_one_chain_and_another_one_another() -> None:
     assert heads[0] == heads[1] != heads[2]
 
 
+@pytest.mark.slow
 def test_slow_links_and_trainers_cost_virtual_time() -> None:
     quick = simulate_text(TINY).results.virtual_ms
     slow_link = simulate_text(TINY + "network: {trainers: {latency: 1s}}").results.virtual_ms
@@ -125,6 +126,7 @@ def test_validators_whose_clocks_are_off_agree_all_the_same() -> None:
     assert [row.block.accepted for row in actual.results.rounds] == [4, 4, 4]
 
 
+@pytest.mark.slow
 def test_only_a_share_is_awake_and_takes_turns() -> None:
     actual = simulate_text(
         "run: {trainers: 40, validators: 4, rounds: 6, sync: bsp, round_timeout: 4s, participation: 10%}\n"

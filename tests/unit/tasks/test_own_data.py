@@ -128,6 +128,7 @@ def write_known(path, name):
     return write(path, ["id", "name", "first", "since", *actual.feature_names[1:], "target"], rows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "minimum"), [("wine", 0.9), ("breast_cancer", 0.93), ("iris", 0.85), ("diabetes", 0.25)]
 )

@@ -243,6 +243,7 @@ OTHER_WAYS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parties", [1, 3])
 @pytest.mark.parametrize("changes", [{}, *OTHER_WAYS, {"y": lambda answer: int(answer == "yes")}])
 def test_a_file_with_other_codes_or_units_is_named_with_its_column(tmp_path, changes, parties):

@@ -284,6 +284,7 @@ def test_a_chain_is_read_without_its_aggregation_rule(command: str) -> None:
     assert not Path("imported").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "rule"), [("aggregator", "mine:lowest"), ("trust", "mine:halve"), ("sync", "mine:all_but")]
 )

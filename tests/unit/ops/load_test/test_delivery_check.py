@@ -138,6 +138,7 @@ def test_the_census_counts_whole_updates_of_a_topic() -> None:
     assert statuses == {DeliveryStatus.DECIDED: 1}
 
 
+@pytest.mark.slow
 def test_updates_from_before_do_not_count_unless_asked_for() -> None:
     chain, broker = build_chain(), MemoryBroker()
     old, new = chain.update(0), chain.update(1)

@@ -253,6 +253,7 @@ def test_without_the_right_to_ask_kubelets_nothing_is_known(api: KubeApi, cluste
     assert compute_machine_share(actual, actual) is None
 
 
+@pytest.mark.slow
 def test_a_ledger_is_read_through_the_api(api: KubeApi, cluster: Cluster) -> None:
     """Several connections one after the other, to the pod that is ready."""
     stores = ServedChain()
