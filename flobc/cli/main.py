@@ -29,8 +29,8 @@ from typing import TextIO
 import click
 from click.shell_completion import shell_complete
 
+from flobc.cli.commands.registry import COMPLETION_VARIABLE, program
 from flobc.cli.output import show_text
-from flobc.cli.top_level_commands import COMPLETION_VARIABLE, program
 from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
 from flobc.user_code.plugins import ALLOW_VARIABLE, allow_rules

@@ -34,11 +34,11 @@ from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optim
 from flobc.numerics.shares import RuleSpec
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
 from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
+from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.model_spec import build_step_coding
 from flobc.task_api.task import Vector

@@ -32,9 +32,9 @@ from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
-from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
 from flobc.protocol.params import ChainParams
+from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Evaluation, Examples, Task, Vector
 

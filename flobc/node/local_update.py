@@ -21,9 +21,9 @@ from flobc.privacy.dp_sgd import Mechanism, train_privately
 from flobc.privacy.secret_seed import SecretSeed
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.parameter_fields import PPM as MICRO
+from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 from flobc.task_api.calls import has_train_many
 from flobc.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
 from flobc.task_api.model_spec import build_step_coding

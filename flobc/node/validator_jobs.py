@@ -10,15 +10,15 @@ from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotFoundError, UsageError
+from flobc.node.joint_score_measurement import References, assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
-from flobc.node.update_scoring import References, assess
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.individual_scoring import compute_score
 from flobc.protocol.messages import BaseReport, Fault, Measurement, RoundResult, Vote
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.score_by_loss_or_accuracy import compute_score
 from flobc.task_api.calls import evaluate_many, evaluate_with_metric, sample_validation
 from flobc.task_api.task import Evaluation, Examples, Vector
 

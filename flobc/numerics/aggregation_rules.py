@@ -5,11 +5,11 @@ weight, a discount and a norm. Updates of weight 0 are dropped, and the rule wit
 four kinds of rules:
 
 - ``weighted_mean``, ``median`` and ``trimmed_mean`` compute each coordinate separately (``weighted_mean.py``,
-  ``order_statistics.py``).
+  ``median_and_trimmed_mean.py``).
 - ``norm_clip`` limits the length of the updates and takes the mean.
 - ``excess_filter`` leaves out the updates that look most like backdoors (``excess.py``), and takes the mean.
-- All other rules compare whole updates by their inner products (``distance_based_rules.py``). They derive new weights
-  from the inner products, and then take the mean.
+- All other rules compare whole updates by their inner products (``geometric_median_and_clipping.py``). They derive new
+  weights from the inner products, and then take the mean.
 
 ``_RULES`` has the steps of each rule. A plug-in takes the place of the last step: it gets all updates as one matrix.
 
@@ -29,17 +29,17 @@ from functools import partial
 import numpy as np
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics.distance_based_rules import (
+from flobc.numerics.excess import compute_excess
+from flobc.numerics.flat_vectors import WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
+from flobc.numerics.geometric_median_and_clipping import (
     Gram,
     clip_to_center,
     find_geometric_median,
     inner_products,
     squared_distances,
 )
-from flobc.numerics.excess import compute_excess
-from flobc.numerics.flat_vectors import WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
+from flobc.numerics.median_and_trimmed_mean import median_of_rows, trimmed_mean_of_rows
 from flobc.numerics.numba_support import Float32s
-from flobc.numerics.order_statistics import median_of_rows, trimmed_mean_of_rows
 from flobc.numerics.shares import (
     CLIPPED_MEAN,
     DISCOUNT_ONE,

@@ -19,7 +19,7 @@ from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.run_directory import load_height
 from flobc.errors import UsageError
 from flobc.frameworks.thread_limits import limited_threads
-from flobc.node.update_scoring import train_briefly
+from flobc.node.joint_score_measurement import train_briefly
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.report.machine_info import describe_machine

@@ -20,7 +20,7 @@ from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.chain.seeded_keys import derive_identity
 from flobc.data.mnist_files import find_image_set
 from flobc.errors import DataError, TransientError
-from flobc.node import update_scoring
+from flobc.node import joint_score_measurement
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.seeds import derive_seed
@@ -139,7 +139,9 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
     shard = flobc.Examples(np.zeros((600, 1), np.float32), np.arange(600))
     for seed in (1, 2):
-        change = update_scoring.train_briefly(Noting(), np.ones(3, np.float32), shard, task.default_settings, seed)
+        change = joint_score_measurement.train_briefly(
+            Noting(), np.ones(3, np.float32), shard, task.default_settings, seed
+        )
         assert change.tolist() == [1, 1, 1]
     assert [len(set(labels)) for labels in seen] == [512, 512]
     assert seen[0] != seen[1]

@@ -76,6 +76,7 @@ def import_libraries():
     return monai, torchmetrics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loss", "last", "classes", "unknown"),
     [
@@ -160,6 +161,7 @@ def test_flags(loss, last, width, seed, count):
     check(loss, linear(width, last), Examples(features, y), table, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "loss",
     [
@@ -187,6 +189,7 @@ def test_numbers(loss, seed, count, width):
     check(loss, linear(width), Examples(features, y), table, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("build_loss", "last", "channels"),
     [

@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from flobc.cli.top_level_commands import program
+from flobc.cli.commands.registry import program
 from flobc.config.parameters import PARAMETERS
 
 

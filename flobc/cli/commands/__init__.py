@@ -1,1 +1,1 @@
-"""The commands, with one module for each top-level word. :mod:`flobc.cli.top_level_commands` lists the words."""
+"""The commands, with one module for each top-level word. :mod:`flobc.cli.commands.registry` lists the words."""

@@ -58,10 +58,10 @@ from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.update_weights import clip, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.individual_scoring import compute_tolerance
 from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
 from flobc.protocol.sync_schemes import compute_discount, decide, is_base_allowed
 from flobc.protocol.versions import ACCURACY_VERSION
 

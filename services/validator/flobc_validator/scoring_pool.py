@@ -44,11 +44,11 @@ from flobc.preparation.genesis_builder import compute_first_model, validate_same
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Measurement, RoundResult, Vote
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.optimizer_access import build_credential
+from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses

@@ -13,9 +13,9 @@ import pytest
 
 from flobc.cli.click_extensions import Command
 from flobc.cli.commands.ops import ops
+from flobc.cli.commands.registry import program
 from flobc.cli.main import main
 from flobc.cli.run_options import RUN_PARAMETERS
-from flobc.cli.top_level_commands import program
 from flobc.errors import UsageError
 from tests.support.command_line import list_commands, parse
 

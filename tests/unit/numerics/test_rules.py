@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics import order_statistics, thread_pool
+from flobc.numerics import median_and_trimmed_mean, thread_pool
 from flobc.numerics.aggregation_rules import RULE_NAMES, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
@@ -59,12 +59,12 @@ def test_network_and_bisection_agree(monkeypatch, trim_ppm):
 
     def both():
         return (
-            order_statistics.median_of_rows(model, rows).tobytes(),
-            order_statistics.trimmed_mean_of_rows(model, rows, trim_ppm).tobytes(),
+            median_and_trimmed_mean.median_of_rows(model, rows).tobytes(),
+            median_and_trimmed_mean.trimmed_mean_of_rows(model, rows, trim_ppm).tobytes(),
         )
 
     by_network = both()
-    monkeypatch.setattr(order_statistics, "MAX_NETWORK_ROWS", 0)
+    monkeypatch.setattr(median_and_trimmed_mean, "MAX_NETWORK_ROWS", 0)
     assert both() == by_network
 
 
@@ -74,7 +74,7 @@ def test_median_of_many_sizes(count):
     updates = draw(count, 130)
     expected = np.sort(np.stack(updates), axis=0)[(count - 1) // 2]
     rows = tabulate(updates, [2**20 // count] * count, [FULL] * count, Layout.uniform(130))
-    result = order_statistics.median_of_rows(np.zeros(130, np.float32), rows)
+    result = median_and_trimmed_mean.median_of_rows(np.zeros(130, np.float32), rows)
     assert np.abs(result - expected * (rows.mass / 2**20)).max() < 1e-9
 
 

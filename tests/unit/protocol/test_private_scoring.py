@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.protocol.individual_scoring import compute_tolerance, find_probe_shift
 from flobc.protocol.params import PrivacyParams
+from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance, find_probe_shift
 from tests.support.dialogue import Chain, build_params
 from tests.support.settings import SIMPLE
 

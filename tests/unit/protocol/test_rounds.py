@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from flobc.protocol.blocks import Closing, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.individual_scoring import LOSS_LIMIT, compute_score
 from flobc.protocol.messages import (
     NO_SIGNATURE,
     Fault,
@@ -28,6 +27,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.params import MAX_TRAINERS
+from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT, compute_score
 from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, identity
 from tests.support.settings import SIMPLE
 
