@@ -253,6 +253,7 @@ def test_survival(seed):
     check(cox, linear(1), Examples(features, np.stack([times, events], 1)), [("concordance_index", concordance)], seed)
 
 
+@pytest.mark.slow
 def test_libraries_give_no_figure_for_masks_without_a_lesion():
     """Each of them returns 0, which would be the worst Dice, and the best distance."""
     monai, tm = import_libraries()
