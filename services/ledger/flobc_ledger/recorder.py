@@ -116,9 +116,7 @@ class Recorder:
         self._loop.scheduler.submit("record", lambda: self._write_timed(batch, untidy, recorded), 0, self._finish)
 
     def _try_again(self) -> None:
-        """Retry after a delay, unless a retry is already scheduled."""
-        if self._is_waiting:
-            return
+        """Retry after a delay. Until then, ``go_on`` starts no write."""
         self._is_waiting = True
 
         def wake() -> None:

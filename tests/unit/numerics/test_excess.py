@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from flobc.numerics.excess import compute_excess
+from flobc.numerics.aggregation.excess import compute_excess
 from flobc.numerics.flat_vectors import Layout, tabulate
 from flobc.numerics.shares import RuleSpec, are_shares_possible
 from tests.support import aggregation_reference as reference

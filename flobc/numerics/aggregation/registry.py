@@ -29,16 +29,17 @@ from functools import partial
 import numpy as np
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics.excess import compute_excess
-from flobc.numerics.flat_vectors import WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
-from flobc.numerics.geometric_median_and_clipping import (
+from flobc.numerics.aggregation.excess import compute_excess
+from flobc.numerics.aggregation.geometric_median_and_clipping import (
     Gram,
     clip_to_center,
     find_geometric_median,
     inner_products,
     squared_distances,
 )
-from flobc.numerics.median_and_trimmed_mean import median_of_rows, trimmed_mean_of_rows
+from flobc.numerics.aggregation.median_and_trimmed_mean import median_of_rows, trimmed_mean_of_rows
+from flobc.numerics.aggregation.weighted_mean import mean_of_rows
+from flobc.numerics.flat_vectors import WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
 from flobc.numerics.numba_support import Float32s
 from flobc.numerics.shares import (
     CLIPPED_MEAN,
@@ -50,7 +51,6 @@ from flobc.numerics.shares import (
     get_traits,
     mix_by_norms,
 )
-from flobc.numerics.weighted_mean import mean_of_rows
 
 
 @dataclass(frozen=True)

@@ -20,10 +20,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from flobc.numerics.aggregation.weighted_mean import Tile, add_by_part, add_step, find_peaks, make_tile
 from flobc.numerics.flat_vectors import Target, UpdateRows, find_units
 from flobc.numerics.numba_support import Float32s, Float64s, Int32s, Int64s, kernel, row_at
 from flobc.numerics.shares import DISCOUNT_ONE
-from flobc.numerics.weighted_mean import Tile, add_by_part, add_step, find_peaks, make_tile
 
 MAX_NETWORK_ROWS = 256
 """Largest number of rows for a sorting network. For more rows, its n log^2 n comparisons cost more than bisection."""

@@ -1,0 +1,1 @@
+"""Aggregation rules: compute the next model from the current one and weighted updates."""
