@@ -24,7 +24,7 @@ import numpy as np
 from bench.bench_services import PARAMETERS, TRAINERS, VALIDATORS
 from bench.figures import name_stages
 from flobc.host.process_memory import keep_freed_memory
-from flobc.numerics.aggregation.registry import apply_rule
+from flobc.numerics.aggregation.rules import apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, EncodedUpdate, decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import WEIGHT_ONE, BaseModel, Layout

@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 
 from bench import arrays
 from bench.machine import format_machine, get_machine
-from flobc.numerics.aggregation.registry import apply_rule
+from flobc.numerics.aggregation.rules import apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.quantization import INT16
 from flobc.numerics.flat_vectors import Layout, build_candidate, check_model
@@ -48,7 +48,7 @@ start = time.perf_counter()
 import numpy as np
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.quantization import INT16
-from flobc.numerics.aggregation.registry import RULE_NAMES, RuleSpec, apply_rule
+from flobc.numerics.aggregation.rules import RULE_NAMES, RuleSpec, apply_rule
 from flobc.numerics.flat_vectors import Layout, build_candidate
 layout = Layout.uniform(1000)
 delta = np.full(1000, 0.1, np.float32)

@@ -25,7 +25,7 @@ from flobc.node.round_results import (
     WeightedUpdate,
     build_rule_spec,
 )
-from flobc.numerics.aggregation.registry import RuleResult, apply_rule
+from flobc.numerics.aggregation.rules import RuleResult, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
 from flobc.numerics.codecs.quantization import compute_norm
 from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from flobc.attacks.dishonest_trainers import build_attacker, fit_attack
+from flobc.attacks.attacker_builder import build_attacker, fit_attack
 from flobc.attacks.registry import build_attacks
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores

@@ -6,7 +6,7 @@ import functools
 
 import pytest
 
-from flobc.numerics.aggregation.registry import RULE_NAMES
+from flobc.numerics.aggregation.rules import RULE_NAMES
 from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.errors import PayloadFault
-from flobc.numerics.aggregation.registry import RULE_NAMES, apply_rule
+from flobc.numerics.aggregation.rules import RULE_NAMES, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, chunk_bounds, decode_chunks, decode_update, encode_update
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.codecs.sparsification import BLOCK, SparseCodec

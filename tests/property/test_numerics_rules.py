@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.numerics.aggregation.geometric_median_and_clipping import inner_products, squared_distances
-from flobc.numerics.aggregation.registry import RULE_NAMES
+from flobc.numerics.aggregation.rules import RULE_NAMES
 from flobc.numerics.flat_vectors import Layout, tabulate
 from flobc.numerics.shares import CLIPPED_MEAN, RuleSpec, are_shares_possible, minimum_updates
 from tests.support import aggregation_reference as reference

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from flobc.numerics.aggregation.registry import RuleResult, apply_rule
+from flobc.numerics.aggregation.rules import RuleResult, apply_rule
 from flobc.numerics.codecs.chunking import encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout

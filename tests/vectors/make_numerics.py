@@ -18,7 +18,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
 from flobc.errors import PayloadFault  # noqa: E402
-from flobc.numerics.aggregation.registry import apply_rule  # noqa: E402
+from flobc.numerics.aggregation.rules import apply_rule  # noqa: E402
 from flobc.numerics.codecs.chunking import decode_update, encode_update  # noqa: E402
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec  # noqa: E402
 from flobc.numerics.codecs.steps import StepCoding  # noqa: E402

@@ -5,7 +5,7 @@ The service itself contains no attack. This program reads its attacks from the s
 
 from __future__ import annotations
 
-from flobc.attacks.dishonest_trainers import build_attacker, fit_attack
+from flobc.attacks.attacker_builder import build_attacker, fit_attack
 from flobc.attacks.registry import build_attacks
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.node.trainer import TrainerContext, TrainerSpec

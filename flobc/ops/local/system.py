@@ -29,7 +29,7 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import LedgerClient, is_serving
-from flobc.attacks.dishonest_trainers import fit_attack
+from flobc.attacks.attacker_builder import fit_attack
 from flobc.attacks.poisoning import OmniscientAttack
 from flobc.attacks.registry import build_attacks
 from flobc.chain.local_system_directory import (

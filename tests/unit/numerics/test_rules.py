@@ -4,7 +4,7 @@ import pytest
 from flobc.errors import LocalProtocolError
 from flobc.numerics import thread_pool
 from flobc.numerics.aggregation import median_and_trimmed_mean
-from flobc.numerics.aggregation.registry import RULE_NAMES, apply_rule
+from flobc.numerics.aggregation.rules import RULE_NAMES, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout, tabulate

@@ -10,7 +10,7 @@ import pytest
 from blake3 import blake3
 
 from flobc.errors import PayloadFault
-from flobc.numerics.aggregation.registry import apply_rule
+from flobc.numerics.aggregation.rules import apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.codecs.steps import StepCoding

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.errors import UsageError
-from flobc.numerics.aggregation.registry import RULE_NAMES
+from flobc.numerics.aggregation.rules import RULE_NAMES
 from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES

@@ -22,7 +22,7 @@ from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.experiments.trials import compute_digest
 from flobc.node.aggregation import aggregate_by_plugin, build_rule
-from flobc.numerics.aggregation.registry import apply_rule
+from flobc.numerics.aggregation.rules import apply_rule
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.shares import CLIPPED_MEAN, Shares, are_shares_possible
 from flobc.preparation.resolve import change_params, choose_codec
