@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import uuid
 from collections.abc import Iterator
+from contextlib import closing
 
 import grpc
 import pytest
+from kafka.admin import KafkaAdminClient
 
 from flobc.adapters.grpc import LedgerServer, is_serving
 from flobc.adapters.grpc.generated import ledger_pb2
@@ -16,7 +18,7 @@ from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
-from flobc.errors import LocalProtocolError, TransientError
+from flobc.errors import LocalProtocolError, TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.runtime.disk_usage import measure_redis
 from flobc_ledger.recorder import note_info
@@ -25,7 +27,7 @@ from tests.support.brokers import kafka_address
 from tests.support.scraping import add_up, scrape
 from tests.support.served_chain import ServedChain
 from tests.support.topics import append_all, keep_trying, read_entries
-from tests.support.waiting import wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 __all__ = ["kafka_address"]
 
@@ -155,3 +157,15 @@ def test_a_topics_records_bytes_and_lag_are_counted(kafka_address: str, metrics:
         assert scrape(metrics)["flobc_kafka_lag_seconds", (("topic", "log"),)] == 0
     finally:
         topic.close(1)
+
+
+@pytest.mark.integration
+def test_a_record_that_kafka_refuses_counts_as_an_error_and_not_as_sent(kafka_address: str, metrics: Metrics) -> None:
+    name = f"topic-{uuid.uuid4().hex}"
+    options = {"num_partitions": 1, "replication_factor": 1, "configs": {"max.message.bytes": "1000"}}
+    with closing(KafkaAdminClient(bootstrap_servers=kafka_address)) as admin:
+        admin.create_topics({name: options})
+    with keep_trying(lambda: KafkaTopic(KafkaSettings(kafka_address), name, meter=metrics, label="log")) as topic:
+        assert isinstance(topic.append(b"key", bytes(5_000)).exception(PATIENCE_S), UsageError)
+        wait_until(lambda: add_up(scrape(metrics), "flobc_kafka_publish_errors_total", topic="log") == 1, "the count")
+    assert add_up(scrape(metrics), "flobc_kafka_sent_bytes_total") == 0

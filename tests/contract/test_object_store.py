@@ -106,3 +106,13 @@ def test_what_a_killed_process_left_is_removed_later(tmp_path: Path) -> None:
             os.utime(tmp_path / name, (time_s, time_s))
     write(place, "a", b"data")
     assert place.list_names() == [".new.1.2.part", "a"]
+
+
+@pytest.mark.slow
+def test_one_write_may_be_longer_than_several_pieces(place: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(s3, "PIECE_BYTES", 100)
+    monkeypatch.setattr("moto.s3.models.S3_UPLOAD_PART_MIN_SIZE", 100)
+    data = bytes(range(256))
+    write(place, "a", data)
+    with place.open("a") as file:
+        assert file.read() == data

@@ -17,15 +17,17 @@ import pytest
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.large_values import PagedValues
 from flobc.adapters.redis.settings import RedisSettings
-from flobc.adapters.redis.stores import RedisBlocks, RedisModels, RedisStates
+from flobc.adapters.redis.stores import RedisBlocks, RedisCheckpoints, RedisModels, RedisStates
 from flobc.errors import DataError, TransientError
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Decision, Reason
 from flobc.protocol.consensus.state import compute_state_digest
+from flobc.protocol.encoding import encode
 from flobc.protocol.messages import Fault
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 from tests.contract.conftest import CHUNK_SIZE, GENESIS_HEAD, name_model
 from tests.contract.test_block_store import build_chain
 from tests.contract.test_model_store import build_model
-from tests.support.dialogue import digest
+from tests.support.dialogue import Chain, digest
 from tests.support.redis_server import list_keys
 from tests.support.waiting import PATIENCE_S
 
@@ -259,3 +261,15 @@ def test_a_value_that_is_deleted_while_it_is_written_is_written_again(
     with pytest.raises(TransientError, match="another client deletes it"):
         values.put("always", b"three pieces")
     assert not values.has("always")
+
+
+def test_a_damaged_checkpoint_is_found_out(redis_client: RedisClient) -> None:
+    """The damage is in the offset, so the checkpoint still decodes, and no signature would show it."""
+    state, store, key = Chain().state, RedisCheckpoints(redis_client), redis_client.key("checkpoints")
+    checkpoint = Checkpoint(build_block("small", 1), state.head.header, (), state.core, offset=6)
+    store.put(checkpoint)
+    assert store.get(1) == checkpoint
+    damaged = encode(dataclasses.replace(checkpoint, offset=7))
+    redis_client.call("HSET", key, 1, redis_client.call("HGET", key, 1).replace(encode(checkpoint), damaged))
+    with pytest.raises(DataError, match=r"checkpoint 1 .* is damaged"):
+        store.get(1)

@@ -16,6 +16,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.runtime import log_start_position
 from flobc_ledger import pruning
+from tests.contract.test_block_store import build_chain
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_stores import MemoryCheckpoints
 from tests.support.services import TASK, ServiceSimulation
@@ -203,3 +204,19 @@ def test_a_checkpoint_beyond_the_end_of_the_log_is_not_used(simulation: ServiceS
     beyond = replace(checkpoint, offset=log.ends()[0] + 10_000)
     start = log_start_position.find_start(simulation.genesis, log, beyond, simulation.ask)
     assert start.offset <= log.ends()[0]
+
+
+@pytest.mark.parametrize(("validators_offset", "start"), [(0, 0), (1, 1)])
+def test_the_log_keeps_the_records_after_the_validators_checkpoint(
+    simulation: ServiceSimulation, validators_offset: int, start: int
+) -> None:
+    """Their checkpoint may be older than the ledger's oldest, and they could not restart without these records."""
+    log, state = simulation.open_topics().log, build_initial_state(simulation.genesis)
+    checkpoints = []
+    for offset, block in enumerate(build_chain(3)):
+        log.append(b"", b"record")
+        checkpoints.append(Checkpoint(block, state.head.header, (), state.core, offset))
+    pruner = pruning.Pruner(simulation.genesis, simulation.stores, log, lambda: checkpoints[validators_offset], 1)
+    for checkpoint in checkpoints:
+        pruner.take(checkpoint)
+    assert get_start(simulation) == start

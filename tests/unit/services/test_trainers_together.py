@@ -218,3 +218,17 @@ def test_trainers_that_are_told_to_end_before_kafka_comes_end(
     service.stop()
     assert ended == [True]
     simulation.broker.set_away(False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS)], indirect=True)
+def test_the_same_update_is_sent_again_while_the_chain_stalls(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """ROUND-2: the round waits for the other trainers, and Kafka would delete the update meanwhile."""
+    monkeypatch.setattr("flobc_trainer.service.compute_updates_window_s", lambda _: 0.0)
+    monkeypatch.setattr("flobc_trainer.service.SHORTEST_REPEAT_S", 0.05)
+    simulation.repeats_updates = True
+    simulation.start_trainer(0)
+    wait_until(lambda: len(list_headers(simulation)) >= 3, "two repetitions")
+    assert len(set(list_headers(simulation))) == 1

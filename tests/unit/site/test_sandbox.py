@@ -35,10 +35,12 @@ def _programs():
     require_programs()
 
 
-def build_sandbox(root, datasets, readable=(), secrets=()):
+def build_sandbox(root, datasets, readable=(), secrets=(), validation=None):
     create_site(root, "south", "", {name: str(path) for name, path in datasets.items()}, 1)
     directory = SiteDirectory(root)
     with directory.policy.open("a") as file:
+        if validation:
+            file.write(f"    validation: {validation}\n")  # of the last data set
         file.write(f"readable: {json.dumps(list(map(str, readable)))}\n")
     for name in ("relapse", "other"):
         StudyFolder(directory.studies / name).create()
@@ -111,3 +113,11 @@ def test_a_site_warns_without_a_sandbox_and_refuses_a_wrong_id(policy, warning, 
     first, second = capsys.readouterr().err.splitlines()
     assert warning in first
     assert second.startswith("flobc-site: The federation file cannot be used")
+
+
+@pytest.mark.slow
+def test_other_validation_data_stays_hidden_inside_a_readable_folder(tmp_path):
+    datasets = {name: write(tmp_path / f"{name}.csv") for name in ("patients", "genomes")}
+    shared = write(tmp_path / "shared" / "model.txt").parent
+    sandbox = build_sandbox(tmp_path / "south", datasets, [shared], validation=write(shared / "held-out.csv"))
+    assert [text for text in read_files(sandbox, shared).values() if text] == ["model.txt"]
