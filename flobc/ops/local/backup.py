@@ -12,6 +12,9 @@ from __future__ import annotations
 
 import io
 import json
+import os
+import shutil
+import stat
 import tarfile
 import tempfile
 from collections.abc import Iterator
@@ -24,6 +27,8 @@ from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError, UsageError
 from flobc.protocol.genesis import get_chain_id
 
+_KEPT_PERMISSIONS = 0o755
+"""A restored file is written only by its owner, and sets no user id."""
 MANIFEST = "backup.json"
 END = "end"
 """The names of the first and the last entry. All others begin with "./"."""
@@ -51,7 +56,7 @@ def back_up(root: Path, file: IO[bytes]) -> Backup:
         )
     chain = get_chain_id(load_genesis(root))
     backup = Backup(chain.hex(), find_sealed_height(root, chain))
-    with tarfile.open(fileobj=file, mode="w|") as target:
+    with tarfile.open(fileobj=file, mode="w|", dereference=True) as target:
         manifest = json.dumps(asdict(backup)).encode()
         description = tarfile.TarInfo(MANIFEST)
         description.size = len(manifest)
@@ -99,11 +104,33 @@ def restore(file: IO[bytes], root: Path, *, is_latest: bool) -> Backup:
                         "backup, its validators have sealed later blocks, and must never seal these heights again: "
                         "see `flobc docs archive`. If it was not started again, add --latest."
                     )
-                source.extractall(Path(folder, "new"), _read_to_end(members), filter="data")
+                for member in _read_to_end(members):
+                    _extract(source, member, Path(folder, "new"))
         except (tarfile.TarError, EOFError) as error:
             raise DataError(f"The backup is damaged ({error}); use another copy.") from error
         Path(folder, "new").replace(root)
     return backup
+
+
+def _extract(source: tarfile.TarFile, member: tarfile.TarInfo, root: Path) -> None:
+    """Write a file or folder below ``root``. **Raises** ExtractError for any other place, and for links and devices.
+
+    The extraction filters of ``tarfile`` need Python 3.11.4, and Debian 12 has 3.11.2.
+    """
+    path = (root / member.name).resolve()
+    if not path.is_relative_to(root.resolve()):
+        raise tarfile.ExtractError(f"{member.name!r} lies outside the directory")
+    if member.isdir():
+        path.mkdir(stat.S_IRWXU | member.mode & _KEPT_PERMISSIONS, parents=True, exist_ok=True)
+        return
+    content = source.extractfile(member) if member.isfile() else None
+    if content is None:
+        raise tarfile.ExtractError(f"{member.name!r} is neither a file nor a folder")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        shutil.copyfileobj(content, file)
+    path.chmod(member.mode & _KEPT_PERMISSIONS)
+    os.utime(path, (member.mtime, member.mtime))
 
 
 def _read_to_end(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]:

@@ -103,3 +103,18 @@ def test_invalid_a_file_outside_the_directory_is_refused(backup: bytes, tmp_path
     with pytest.raises(DataError, match="outside"):
         restore(io.BytesIO(forged.getvalue()), tmp_path / "deep" / "chain", is_latest=True)
     assert not (tmp_path / "outside").exists()
+
+
+@pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.FIFOTYPE])
+def test_invalid_only_files_and_folders_are_restored(backup: bytes, tmp_path: Path, kind: bytes) -> None:
+    changed = io.BytesIO()
+    with tarfile.open(fileobj=io.BytesIO(backup)) as source, tarfile.open(fileobj=changed, mode="w|") as target:
+        first = source.next()
+        assert first is not None
+        target.addfile(first, source.extractfile(first))
+        other = tarfile.TarInfo("other")
+        other.type = kind
+        target.addfile(other)
+    with pytest.raises(DataError, match="'other' is neither a file nor a folder"):
+        restore(io.BytesIO(changed.getvalue()), tmp_path / "restored", is_latest=True)
+    assert not (tmp_path / "restored").exists()
