@@ -14,6 +14,7 @@ from tests.support.running_sites import find_free_ports, require_programs, runni
 
 pytestmark = pytest.mark.slow
 SITES = ["barcelona", "copenhagen", "london", "lyon"]
+FEWER_ROUNDS = 3
 
 
 def follow(sites, kafka_address):
@@ -24,6 +25,8 @@ def follow(sites, kafka_address):
     for written in list_commands("federation")[2:]:
         command = written.replace("localhost:9092", kafka_address).replace(" ID", f" {federation}")
         command = re.sub(r"localhost:7(\d)00", lambda match: f"localhost:{first + 2 * int(match[1]) - 2}", command)
+        if re.match("flobc study propose (?!failure)", command):  # only the first model's quality is tested
+            command += f" --rounds {FEWER_ROUNDS}"
         if started := re.fullmatch(r"(flobc site run (\w+) .*) 2>\S+ &", command):
             sites.start(started[2], started[1])
             continue
@@ -67,7 +70,8 @@ def test_each_model_verifies_by_name_without_an_extra(tutorial, study, consented
     report = json.loads(imports.splitlines()[0])
     assert sorted(trainer["name"] for trainer in report["trainers"]) == consented
     # A round needs three sites, and does not wait for ever for a fourth that starts late.
-    assert sum(trainer["rounds"] for trainer in report["trainers"]) >= 3 * report["height"] == 30
+    assert sum(trainer["rounds"] for trainer in report["trainers"]) >= 3 * report["height"]
+    assert report["height"] == (10 if study == "failure" else FEWER_ROUNDS)
 
 
 def test_every_site_that_took_part_has_the_same_model(tutorial):

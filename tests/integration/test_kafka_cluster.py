@@ -14,6 +14,7 @@ from flobc.ops.doctor import check_copies, check_kafka
 from flobc.ops.polling import wait_until
 from flobc.ports.topics import get_topic_names
 from tests.support.dialogue import build_genesis
+from tests.support.freezing import frozen
 from tests.support.kafka_cluster import KafkaCluster, running_cluster
 from tests.support.topics import keep_trying
 
@@ -63,6 +64,23 @@ def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: 
             wait_for_doctor(settings, name, "ok", "all in sync")
     finally:
         topic.close(1)
+
+
+def test_a_record_is_not_acknowledged_before_it_has_its_copies(cluster: KafkaCluster) -> None:
+    name = "all-copies"
+    settings = KafkaSettings(cluster.address)
+    ensure_topic(settings, name, 1, None)
+    wait_for_doctor(settings, name, "ok", "all in sync")
+    with closing(KafkaAdminClient(bootstrap_servers=cluster.address.split(","))) as admin:
+        leader = admin.describe_topics([name])[0]["partitions"][0]["leader_id"]
+    first, second = (node.pid for broker, node in enumerate(cluster.nodes) if broker not in (0, leader))
+    with KafkaTopic(settings, name) as topic:
+        keep_trying(lambda: topic.append(b"key", b"opens the connection").result())
+        with frozen(first), frozen(second):
+            sent = topic.append(b"key", b"only the leader has this")
+            with pytest.raises(TimeoutError):
+                sent.result(1)
+        sent.result()
 
 
 def test_a_partition_without_a_leader_is_waited_for(cluster: KafkaCluster) -> None:

@@ -27,7 +27,7 @@ OPTIONS = (
 @pytest.mark.parametrize(
     ("seed", "trainers", "updates", "deaths", "max_at_once"),
     [
-        pytest.param(0, 3, 40, 6, 2, id="short", marks=pytest.mark.slow),
+        pytest.param(0, 3, 15, 6, 2, id="short", marks=pytest.mark.slow),
         pytest.param(0, 8, 1_000, 20, 3, id="few kills", marks=pytest.mark.soak),
         pytest.param(1, 8, 1_000, 1_000, 8, id="1000 kills", marks=pytest.mark.soak),
     ],

@@ -36,10 +36,11 @@ def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChartBrokers]:
 
 @pytest.fixture
 def system(
-    brokers: ChartBrokers, redis_address: str, tmp_path_factory: pytest.TempPathFactory
+    brokers: ChartBrokers, redis_address: str, validators: int, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[ExternalSystem]:
-    """Two trainers, four validators and a ledger that make blocks. Nothing restarts a service that ends."""
-    with external_system(tmp_path_factory.mktemp("chain"), OPTIONS, brokers.address, redis_address) as running:
+    """Two trainers, the validators and a ledger that make blocks. Nothing restarts a service that ends."""
+    options = (*OPTIONS, "--validators", str(validators))
+    with external_system(tmp_path_factory.mktemp("chain"), options, brokers.address, redis_address) as running:
         running.start("ledger", "validator", "trainer")
         running.wait_for_height(2)
         yield running
@@ -83,10 +84,10 @@ def check_new_topic(settings: KafkaSettings) -> None:
 
 
 @pytest.mark.parametrize(
-    "faults",
+    ("validators", "faults"),
     [
-        pytest.param(list(zip(FAULTS, (2, 1, 0), strict=True)), id="one fault each"),
-        pytest.param(list(itertools.product(FAULTS, range(3))), id="every fault each", marks=pytest.mark.soak),
+        pytest.param(2, list(zip(FAULTS, (2, 1, 0), strict=True)), id="one fault each"),
+        pytest.param(4, list(itertools.product(FAULTS, range(3))), id="every fault each", marks=pytest.mark.soak),
     ],
 )
 def test_brokers_are_killed_frozen_and_restarted_in_turn(

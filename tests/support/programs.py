@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import functools
 import os
 import shutil
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,9 +14,10 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess, ask, is_port_open
-from flobc.ops.local.kafka import read_java_version
+from flobc.ops.local.kafka import fetch_jars, read_java_version, start_kafka
 
 _START_S = 30
+_ARCHIVE_S = 120
 
 
 def find_program(*names: str) -> str:
@@ -36,8 +39,29 @@ def require_kafka(*, in_container: bool = True) -> None:
     if _has_docker():
         if not in_container:
             pytest.skip("Kafka runs in Docker here, and this test needs its process or several of its ports.")
-    elif not _has_java_and_maven():
+    elif _has_java_and_maven():
+        share_kafka_classes()
+    else:
         pytest.skip("Kafka needs a running Docker engine, or Java 17 and Maven.")
+
+
+@functools.cache
+def share_kafka_classes() -> None:
+    """Let Java map Kafka's classes from an archive (class data sharing), which halves the CPU time of a start.
+
+    The first call on a machine starts a broker, which writes the archive. Java ignores one that it cannot use.
+    """
+    archive = fetch_jars().with_name("classes.jsa")
+    options = os.environ.get("JAVA_TOOL_OPTIONS", "")
+    with archive.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not archive.exists():
+            with tempfile.TemporaryDirectory(dir=archive.parent) as folder, pytest.MonkeyPatch.context() as patch:
+                written = Path(folder, archive.name)
+                patch.setenv("JAVA_TOOL_OPTIONS", f"{options} '-XX:ArchiveClassesAtExit={written}'")
+                if start_kafka(Path(folder)).stop(_ARCHIVE_S) and written.exists():
+                    written.rename(archive)
+    os.environ["JAVA_TOOL_OPTIONS"] = f"{options} '-XX:SharedArchiveFile={archive}'"
 
 
 @functools.cache
