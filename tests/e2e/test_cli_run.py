@@ -227,9 +227,22 @@ def test_a_reader_that_leaves_early_is_no_error(straight: dict[str, Any]) -> Non
     assert done.stderr == ""
 
 
+NEVER_STOPS = """
+import sys, time
+from flobc.cli.main import invoke, stoppable
+with stoppable():
+    try:
+        invoke(sys.argv[1:])
+    finally:
+        while True:
+            time.sleep(0.05)
+"""
+"""The command line with an orderly stop that never ends. A real one may end before the second signal arrives."""
+
+
 @pytest.mark.slow
 def test_the_second_signal_ends_the_process_at_once(call: Call, tmp_path: Path) -> None:
-    command = [*PROGRAM, "run", *OPTIONS, "--dir", str(tmp_path / "run")]
+    command = [sys.executable, "-c", NEVER_STOPS, "run", *OPTIONS, "--dir", str(tmp_path / "run")]
     with subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as process:
         assert process.stderr
         for line in process.stderr:

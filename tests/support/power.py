@@ -17,7 +17,8 @@ class Disk:
         self._sizes: dict[int, int] = {}
         self._names: dict[int, dict[str, int]] = {}
         self._held: list[int] = []
-        fsync = os.fsync
+        self._monkeypatch = monkeypatch
+        fsync = self._fsync = os.fsync
 
         def remember(descriptor: int) -> None:
             fsync(descriptor)
@@ -33,7 +34,8 @@ class Disk:
         monkeypatch.setattr(os, "fsync", remember)
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Stop remembering, and let go of the files."""
+        self._monkeypatch.setattr(os, "fsync", self._fsync)
         for descriptor in self._held:
             os.close(descriptor)
 
