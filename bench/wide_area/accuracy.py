@@ -24,7 +24,7 @@ from bench.wide_area.system import FOLDER, ROOT, Chain, open_system
 from bench.wide_area.tasks import fashion_training as training
 from flobc.data.mnist_files import read_idx_bytes, require_image_set
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import LazyShards
+from flobc.preparation.data_shards import deal_examples
 from flobc.task_api.task import Examples
 
 TRAINERS = 10
@@ -74,7 +74,7 @@ def _write_data(folder: Path) -> None:
         "test": read_idx_bytes(directory, "t10k"),
     }
     numbered = Examples(np.arange(TRAIN_EXAMPLES, dtype=np.float32)[:, None], labels[:TRAIN_EXAMPLES].astype(np.int64))
-    shards = LazyShards(numbered, TRAINERS, PARTITION, derive_seed(SEED, "train shards"))
+    shards = deal_examples(numbered, TRAINERS, PARTITION, derive_seed(SEED, "train shards"), None)
     for index in range(TRAINERS):
         rows = shards[index].features[:, 0].astype(np.int64)
         parts[f"shard-{index}"] = (images[rows], labels[rows])

@@ -126,7 +126,8 @@ class ResolvedSettings:
     validator_partition: str = _set(
         _DATA,
         "iid",
-        "how to split the validation data among the validators, by the same schemes; groups: each holds whole sites",
+        "how to split the validation data among the validators, by the same schemes, or sites: as in a study, "
+        "each trainer has its own validator, with data like its own",
         text("a scheme", metavar="SCHEME"),
     )
     training: TrainSettings = field(default_factory=TrainSettings)

@@ -19,6 +19,7 @@ other ones, so labels differ in how many parties have them.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any
@@ -80,6 +81,8 @@ _BY_COUNT = ("label", "random-label")
 BY_LABELS = ("dirichlet", "capped-dirichlet", *_BY_COUNT)
 """The schemes that give parties different frequencies of labels."""
 _PLAIN = ("iid", "shared", "groups")
+BY_SITE = "sites"
+"""For validators only: validator i is at the site of trainer i, so its examples are like this trainer's."""
 
 
 @dataclass(frozen=True)
@@ -182,6 +185,25 @@ def _assign_groups(groups: npt.NDArray[np.str_] | None, parties: int) -> list[In
         chosen[group] = held.argmin()
         held[chosen[group]] += sizes[group]
     return [np.flatnonzero(chosen[members] == party) for party in range(parties)]
+
+
+def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) -> list[Indices]:
+    """Return each party's indices of further examples. It gets the share of each stratum that it holds already.
+
+    A stratum is a class or a group, numbered from 0. One that no party holds is given to none, and a party may get
+    nothing. **Shapes**: ``strata`` (N,); ``held`` has the strata of each party's present examples.
+
+    >>> [len(rows) for rows in assign_in_proportion(np.array([0, 0, 1, 1]), [np.array([0, 1]), np.array([1])], 0)]
+    [3, 1]
+    """
+    rng = np.random.Generator(np.random.PCG64(seed))
+    owners = np.full(len(strata), -1)
+    for stratum, members in enumerate(list_members(strata)):
+        counts = np.array([np.count_nonzero(own == stratum) for own in held])
+        if counts.any():
+            sizes = _apportion(len(members), counts / counts.sum())
+            owners[rng.permutation(members)] = np.repeat(np.arange(len(held)), sizes)
+    return [np.flatnonzero(owners == party) for party in range(len(held))]
 
 
 def split_examples(examples: Examples, parties: int, scheme: ShardScheme, seed: int) -> list[Examples]:

@@ -79,14 +79,15 @@ def measure_alone(
         train = splits.train[np.flatnonzero(splits.groups == site)]
         validation = splits.validation[np.flatnonzero(splits.validation_groups == site)]
         test = splits.test[np.flatnonzero(splits.test_groups == site)]
-        vector = _train_alone(task, first, train, validation, rounds)
+        vector = train_alone(task, first, train, validation, rounds)
         rows.append({"site": site, "examples": len(test), **_measure_site(task, vector, test, undefined)})
     return rows
 
 
-def _train_alone(
+def train_alone(
     task: Task, first: Vector, train: Examples, validation: Examples, rounds: Sequence[TrainSettings]
 ) -> Vector:
+    """Return the model that one party gets without a chain, as :func:`measure_alone` says. **Shapes**: (D,)."""
     vector = first
     best = first
     lowest = math.inf

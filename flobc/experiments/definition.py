@@ -61,7 +61,8 @@ class Point(FileModel):
 
     ``centralised`` replaces the federation by a single trainer that has all shards. With ``kept``, the optimizer keeps
     its state through all rounds, and only the last model is tested. With ``restarted``, the optimizer starts again in
-    each round, as in a federation.
+    each round, as in a federation. ``best`` trains so for three times as long, and keeps the model with the lowest
+    validation loss. With ``per_site``, each site does that alone, on its own examples.
 
     ``leakage`` names a privacy attack on the finished chain, and ``position`` the party that attacks.
 
@@ -71,7 +72,7 @@ class Point(FileModel):
 
     name: Name
     at: Annotated[float | None, parsed(number())] = None
-    centralised: Annotated[str | None, parsed(choice("kept", "restarted"))] = None
+    centralised: Annotated[str | None, parsed(choice("kept", "restarted", "best", "per_site"))] = None
     leakage: Annotated[str | None, parsed(choice(*PRIVACY_ATTACKS))] = None
     position: Annotated[str | None, parsed(choice(*POSITIONS))] = None
     worst_of: tuple[TrainerAttack, ...] = ()

@@ -18,10 +18,12 @@ from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
 from flobc.chain.verification import verify_chain
-from flobc.errors import FlobcError
+from flobc.data.partitioning import BY_SITE
+from flobc.data.site_results import train_alone
+from flobc.errors import FlobcError, UsageError
 from flobc.experiments.privacy_attacks.evaluation import attack_chain
 from flobc.node.seeds import derive_seed
-from flobc.preparation.data_shards import Shards, build_shards
+from flobc.preparation.data_shards import build_shards
 from flobc.protocol.messages import Seal, decode_record
 from flobc.protocol.quorum import get_quorum
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
@@ -271,8 +273,10 @@ def measure(text: str, centralised: str | None, leakage: str | None, data_direct
     """
     simulation = read_simulation("trial.yaml", text, data_directory=data_directory)
     task = get_task(simulation.settings.task)
+    if centralised == "per_site":
+        return measure_sites_alone(simulation, task)
     if centralised is not None:
-        return measure_central(simulation, task, keeps=centralised == "kept")
+        return measure_central(simulation, task, centralised)
     if leakage is None:
         return measure_simulation(simulation, task)
     with TemporaryDirectory(prefix="flobc-trial-") as folder:
@@ -312,7 +316,7 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
             "status": ("time over" if is_over else "stopped") if stopped else "finished",
             "reason": stopped,
             "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),
-            "worst_site": None if vector is None else measure_worst_site(simulation, task, vector, shards),
+            "worst_site": None if vector is None else find_worst_site(simulation, shards.measure_sites(task, vector)),
             "forks": count_forks(stores),
             "evidence": len(simulated.state.core.convicted),
         }
@@ -339,10 +343,10 @@ def _get_value(row: dict[str, Any], name: str) -> Any:
     return round(value, _DIGITS) if isinstance(value, float) else value
 
 
-def measure_worst_site(simulation: SimulationSpec, task: Task, vector: Vector, shards: Shards) -> float | None:
+def find_worst_site(simulation: SimulationSpec, accuracies: list[float] | None) -> float | None:
     """Return the lowest accuracy of ``Shards.measure_sites`` among the honest trainers, or None if there is none."""
     attackers = build_attacks(simulation.settings)
-    sites = enumerate(shards.measure_sites(task, vector) or ())
+    sites = enumerate(accuracies or ())
     honest = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
     return round(min(honest), _DIGITS) if honest else None
 
@@ -376,17 +380,16 @@ def count_forks(stores: Stores) -> int:
     return len(certified) - len(set(certified))
 
 
-def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> Record:
-    """Train one model on all shards together, and test it. The work is the same as that of all trainers in total."""
+def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record:
+    """Train one model on all shards together, and test it. ``kind`` is a point's ``centralised``."""
     settings = simulation.settings
     prepared = prepare_chain(simulation, task)
     shards = build_shards(settings, task)
     alike = settings.partition == "shared"
     examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
     vector = task.initial_vector(derive_seed(settings.seed, "model"))
-    tests = []
     # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
-    times, calls = (settings.rounds, 1) if keeps else (1, settings.rounds)
+    times, calls = (settings.rounds, 1) if kind == "kept" else (1, settings.rounds)
     epochs = prepared.settings.training.epochs
     steps = prepared.settings.training.steps
     training = dataclasses.replace(
@@ -394,23 +397,62 @@ def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> R
         epochs=None if epochs is None else epochs * times,
         steps=None if steps is None else steps * times * settings.trainers,
     )
-    for call in range(calls):
-        vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
+    tests = []
+    if kind == "best":
+        rounds = [training.at_round(height) for height in range(settings.rounds)]
+        vector = train_alone(task, vector, examples, concatenate(list(shards.validators)), rounds)
         tests.append(task.evaluate(vector, shards.test))
-    heights = [settings.rounds] if keeps else list(range(1, settings.rounds + 1))
+    else:
+        for call in range(calls):
+            vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
+            tests.append(task.evaluate(vector, shards.test))
+    columns = {"test_accuracy": [test.accuracy for test in tests], "test_loss": [test.loss for test in tests]}
+    return _describe_without_chain(simulation, columns, shards.measure_sites(task, vector))
+
+
+def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
+    """Let each site train its own model, and test it on its own kind of data. The mean is weighted by their sizes.
+
+    **Raises** UsageError unless each site has its own validation and test data.
+    """
+    settings = simulation.settings
+    if settings.validator_partition != BY_SITE:
+        raise UsageError(f"A site alone needs its own validation data; set data.validator_partition to {BY_SITE}.")
+    prepared = prepare_chain(simulation, task)
+    shards = build_shards(settings, task)
+    rounds = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
+    accuracies = []
+    for site in range(settings.trainers):
+        vector = train_alone(task, prepared.initial_model, shards.trainers[site], shards.validators[site], rounds)
+        everywhere = shards.measure_sites(task, vector)
+        if everywhere is None:
+            raise UsageError(
+                "A site alone is tested on its own kind of data; give the test set all groups and classes."
+            )
+        accuracies.append(everywhere[site])
+    mean = statistics.fmean(accuracies, [len(shard) for shard in shards.trainers])
+    return _describe_without_chain(simulation, {"test_accuracy": [mean]}, accuracies)
+
+
+def _describe_without_chain(
+    simulation: SimulationSpec, columns: dict[str, list[float]], sites: list[float] | None
+) -> Record:
+    """Return the record of a training whose last rounds have the test results in ``columns``."""
+    last = simulation.settings.rounds
+    count = len(columns["test_accuracy"])
     return {
         "version": __version__,
         "status": "finished",
         "reason": "",
         "head": "",
-        "height": settings.rounds,
+        "height": last,
         "virtual_ms": 0,
         "rounds": {
-            "height": heights,
-            "virtual_ms": [0] * len(tests),
-            "test_accuracy": [round(test.accuracy, _DIGITS) for test in tests],
-            "test_loss": [round(test.loss, _DIGITS) for test in tests],
+            "height": list(range(last - count + 1, last + 1)),
+            "virtual_ms": [0] * count,
+            **{name: [round(value, _DIGITS) for value in values] for name, values in columns.items()},
         },
         "trainers": {name: [] for name in _TRAINER_NAMES},
         "trust": [],
+        "worst_site": find_worst_site(simulation, sites),
     }

@@ -34,7 +34,7 @@ from flobc.tasks.task_code import compute_code_digest
 from flobc.text.formatting import show_count
 from flobc.version import __version__
 
-FORMAT = 3
+FORMAT = 4
 """Increase this when the content of records changes, so that older records are not reused."""
 _QUICK_ROUNDS = 3
 _MACHINE = ("data_directory", "workers", "device")

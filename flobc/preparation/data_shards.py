@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -12,12 +12,21 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.data.partitioning import BY_LABELS, assign_indices, parse_scheme, read_labels
+from flobc.data.partitioning import (
+    BY_LABELS,
+    BY_SITE,
+    ShardScheme,
+    assign_in_proportion,
+    assign_indices,
+    find_classes,
+    parse_scheme,
+    read_labels,
+)
 from flobc.data.party_files import find_nonfinite_value
 from flobc.errors import UsageError
 from flobc.node.seeds import derive_seed
 from flobc.task_api.capabilities import NotingTask, PartitionedTask, has_capability
-from flobc.task_api.task import DataSource, Examples, Splits, Task, Vector
+from flobc.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
 
 _SHOWN_GROUPS = 20
 
@@ -31,37 +40,33 @@ class LazyShards(Sequence[Examples]):
     """
 
     def __init__(
-        self,
-        examples: Examples,
-        shards: int,
-        partition: str,
-        seed: int,
-        groups: npt.NDArray[np.str_] | None = None,
+        self, examples: Examples, scheme: ShardScheme, rows: list[Indices], groups: npt.NDArray[np.str_] | None
     ) -> None:
-        scheme = parse_scheme(partition)
         self._examples = examples
         self.scheme = scheme
-        self._rows = assign_indices(read_labels(examples, scheme), shards, scheme, seed, groups)
+        self.rows = rows
         self._copies: WeakValueDictionary[int, Examples] = WeakValueDictionary()
         by_group = groups is not None and scheme.name == "groups"
-        self.groups = (
-            [np.unique(groups[rows]).tolist() for rows in self._rows] if by_group and groups is not None else []
-        )
+        self.groups = [np.unique(groups[own]).tolist() for own in rows] if by_group and groups is not None else []
 
     def __len__(self) -> int:
-        return len(self._rows)
+        return len(self.rows)
+
+    def __iter__(self) -> Iterator[Examples]:
+        # The inherited method waits for an IndexError, which shared data never raises.
+        return (self[index] for index in range(len(self)))
 
     def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
         if self.scheme.name == "shared":
             return self._examples
         shard = self._copies.get(index)
         if shard is None:
-            shard = self._copies[index] = self._examples[self._rows[index]]
+            shard = self._copies[index] = self._examples[self.rows[index]]
         return shard
 
     def find_nonfinite_value(self, index: int) -> str | None:
         """Return the place of a value in a shard that is not finite, or None. Rows are counted in the whole data."""
-        return find_nonfinite_value(self._examples, self._rows[index])
+        return find_nonfinite_value(self._examples, self.rows[index])
 
 
 @dataclass(frozen=True)
@@ -182,9 +187,8 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
         partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
         return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    return _deal_validation(splits, assignment.shards, assignment.validator_partition, assignment.seed)[
-        assignment.index
-    ]
+    schemes = assignment.partition, assignment.validator_partition
+    return _deal_validation(splits, assignment.shards, *schemes, assignment.seed)[assignment.index]
 
 
 def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
@@ -210,7 +214,7 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     splits = _load_splits(task, settings.data_directory, settings.seed)
     return Shards(
         _deal_training(splits, settings.trainers, settings.partition, settings.seed),
-        _deal_validation(splits, settings.validators, settings.validator_partition, settings.seed),
+        _deal_validation(splits, settings.validators, settings.partition, settings.validator_partition, settings.seed),
         splits.test,
         splits.test_groups,
         splits,
@@ -219,7 +223,7 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
 
 def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:
     for partition in (assignment.partition, assignment.validator_partition):
-        if parse_scheme(partition).name != "iid":
+        if partition != "iid":
             raise UsageError(f"This task divides its data itself, so it takes no partition {partition}; leave it out.")
     return task.load_partitions(find_source(assignment.data_directory, assignment.seed), assignment.shards)
 
@@ -243,11 +247,56 @@ def _load_dealt_training(task: Task, assignment: ShardAssignment) -> LazyShards:
     return _deal_training(splits, assignment.shards, assignment.partition, assignment.seed)
 
 
+def deal_examples(
+    examples: Examples, shards: int, partition: str, seed: int, groups: npt.NDArray[np.str_] | None
+) -> LazyShards:
+    """Divide examples by a scheme such as ``dirichlet:0.5``. **Raises** UsageError if it does not fit them."""
+    scheme = parse_scheme(partition)
+    rows = assign_indices(read_labels(examples, scheme), shards, scheme, seed, groups)
+    return LazyShards(examples, scheme, rows, groups)
+
+
 def _deal_training(splits: Splits, shards: int, partition: str, seed: int) -> LazyShards:
-    return LazyShards(splits.train, shards, partition, derive_seed(seed, "train shards"), splits.groups)
+    return deal_examples(splits.train, shards, partition, derive_seed(seed, "train shards"), splits.groups)
 
 
-def _deal_validation(splits: Splits, shards: int, partition: str, seed: int) -> LazyShards:
+def _deal_by_site(splits: Splits, trainers: LazyShards, seed: int) -> LazyShards:
+    """Give each validator the groups, the mix of labels and the share of the data that its trainer has."""
+    scheme = trainers.scheme
+    if scheme.name == "shared":
+        return deal_examples(splits.validation, len(trainers), "shared", seed, None)
+    trained, validated = np.split(_find_strata(splits, scheme), [len(splits.train)])
+    rows = assign_in_proportion(validated, [trained[own] for own in trainers.rows], seed)
+    for site, own in enumerate(rows):
+        if not len(own):
+            raise UsageError(
+                f"With --validator-partition {BY_SITE}, no validation example is left for the site of trainer {site}; "
+                "use fewer trainers, a more even --partition, or more validation data."
+            )
+    return LazyShards(splits.validation, scheme, rows, splits.validation_groups)
+
+
+def _find_strata(splits: Splits, scheme: ShardScheme) -> Indices:
+    """Return the group or class by which the scheme divides each training example, and then each validation example."""
+    if scheme.name != "groups":
+        classes = find_classes(
+            np.concatenate([read_labels(part, scheme) for part in (splits.train, splits.validation)])
+        )
+        if classes is None:
+            raise UsageError(f"The validation data has too many different labels for {scheme}; use iid or groups.")
+        return classes
+    if splits.groups is None or splits.validation_groups is None:
+        raise UsageError(
+            f"--validator-partition {BY_SITE} needs the group of each validation example; pass validation_groups to "
+            "Splits."
+        )
+    return np.unique(np.concatenate([splits.groups, splits.validation_groups]), return_inverse=True)[1]
+
+
+def _deal_validation(splits: Splits, shards: int, trainer_partition: str, partition: str, seed: int) -> LazyShards:
+    if partition == BY_SITE:
+        trainers = _deal_training(splits, shards, trainer_partition, seed)
+        return _deal_by_site(splits, trainers, derive_seed(seed, "validation shards"))
     groups = splits.validation_groups
     count = 0 if groups is None else len(np.unique(groups))
     if partition == "groups" and count < shards:
@@ -257,7 +306,7 @@ def _deal_validation(splits: Splits, shards: int, partition: str, seed: int) -> 
             "Splits."
         )
     try:
-        return LazyShards(splits.validation, shards, partition, derive_seed(seed, "validation shards"), groups)
+        return deal_examples(splits.validation, shards, partition, derive_seed(seed, "validation shards"), groups)
     except UsageError as error:
         if partition == "iid":
             raise

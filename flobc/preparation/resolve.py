@@ -29,7 +29,7 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
 from flobc.config.run_parameters import Purpose, ResolvedSettings
 from flobc.config.value_types import NO_SIZES, SHARD_SIZES
-from flobc.data.partitioning import parse_scheme
+from flobc.data.partitioning import BY_SITE, parse_scheme
 from flobc.data.task_uri import validate_paths
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.preparation import privacy_defaults
@@ -296,6 +296,8 @@ def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Giv
     yield {"data_dir": get_data_directory()}, "the environment"
     if values["trainers"] > values["max_trainers"]:
         yield {"max_trainers": values["trainers"]}, "--trainers"
+    if values["validator_partition"] == BY_SITE:
+        yield {"validators": values["trainers"]}, f"--validator-partition {BY_SITE}"
     if asked.get("schedule", "constant") != "constant":
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
     if values["optimizer"] != "sgd" and not _is_private(values):
@@ -313,7 +315,14 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
     _validate_training(values, asked)
     if purpose == "run" and values["admission"] != "allowlist":
         raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
-    for name in ("partition", "validator_partition"):
+    is_by_site = values["validator_partition"] == BY_SITE
+    if is_by_site and values["validators"] != values["trainers"]:
+        raise ParameterError(
+            "validators",
+            f"With --validator-partition {BY_SITE}, each of the {values['trainers']} trainers has its own validator; "
+            "leave --validators out.",
+        )
+    for name in ("partition",) if is_by_site else ("partition", "validator_partition"):
         try:
             parse_scheme(values[name])
         except UsageError as error:

@@ -23,7 +23,16 @@ _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
 _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 
 
+def _build_sites(name: str, options: str) -> Task:
+    require_extras("torch", "data")
+    from flobc.tasks.simulated_sites import SimulatedSites, SiteOptions  # noqa: PLC0415 - loads torch
+
+    return SimulatedSites(f"{name}:{options}", name, SiteOptions(**read_arguments(options, SiteOptions, "task")))
+
+
 def _build_images(name: str, model: str) -> Task:
+    if "=" in model:
+        return _build_sites(name, model)
     require_extras("torch")
     from flobc.tasks.image_classification import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
 

@@ -55,6 +55,38 @@ def test_a_service_and_a_scenario_get_the_shard_of_a_run() -> None:
     assert build_shards(simulation.settings, Sites()).validators[2].digest() == wanted
 
 
+@pytest.mark.parametrize("partition", ["iid", "shared", "label:1", "dirichlet:0.3", "quantity:1"])
+def test_a_sites_validator_has_the_size_and_the_labels_of_its_trainer(partition: str) -> None:
+    shards = deal(partition=partition, validator_partition="sites")
+    assert [len(shard) for shard in shards.validators] == [len(shard) for shard in shards.trainers]
+    if partition.startswith(("label", "dirichlet")):
+        assert [sorted(own.labels) for own in shards.validators] == [sorted(own.labels) for own in shards.trainers]
+    service = ValidatorSettings.model_construct(index=2, shards=4, partition=partition, validator_partition="sites")
+    assert load_validation_shard(Sites(), service.get_shard_assignment(), 4).digest() == shards.validators[2].digest()
+
+
+def test_a_sites_validator_has_its_group_whatever_its_size() -> None:
+    """The scheme groups deals by size, so it would give validator 0 another site than trainer 0."""
+    splits = replace(SPLITS, validation=EXAMPLES[50:], validation_groups=SITES[50:])
+    shards = deal(splits, partition="groups", validator_partition="sites")
+    assert [set(shard.features[:, 0]) for shard in shards.validators] == [{0}, {1}, {2}, {3}]
+
+
+def test_each_site_has_one_validator() -> None:
+    scenario = "{run: {task: 'examples.numpy_task:task', trainers: 3}, data: {validator_partition: sites}}"
+    assert read_simulation("simulation.yaml", scenario).settings.validators == 3
+    with pytest.raises(UsageError, match="each of the 3 trainers has its own validator"):
+        read_simulation("simulation.yaml", scenario.replace("trainers: 3", "trainers: 3, validators: 4"))
+
+
+def test_invalid_a_site_without_validation_data() -> None:
+    by_site = {"partition": "groups", "validator_partition": "sites"}
+    with pytest.raises(UsageError, match="no validation example is left for the site of trainer 0"):
+        deal(replace(SPLITS, validation=EXAMPLES[60:], validation_groups=SITES[60:]), **by_site)
+    with pytest.raises(UsageError, match="pass validation_groups"):
+        deal(replace(SPLITS, validation_groups=None), **by_site)
+
+
 def test_invalid_validator_partition() -> None:
     with pytest.raises(UsageError, match=r"each of the 4 validators needs a group, but .* has 0"):
         deal(replace(SPLITS, validation_groups=None), validator_partition="groups")

@@ -1,0 +1,133 @@
+# The shape of a real study: a few unequal sites, each of which trains and validates on its own data.
+title: A few sites beside pooled training
+question: >
+  Two to eight honest sites run a study without code, with the default training and rules. How close do they come to
+  training on their pooled data, overall and at the worst site? What do FedAvg and each site alone reach?
+seeds: 3
+first_seed: 101  # lower ones are for tuning
+notes:
+  - >
+    The table is scikit-learn's digits, with 1,006 training rows. The images are 6,000 of Fashion-MNIST at 14x14 pixels.
+    The table's test set repeats 270 rows, so a result at one site is uncertain by several points.
+  - >
+    The second site is about half as large as the first, the third a third, and so on. In the rows that name a number of
+    sites, each has its own mix of labels. All other rows have four sites. In one-large, the mixes differ too, and sizes
+    fall with the third power. In own-classes, one site alone has two classes. In trained-model, the first model already
+    knows the other eight. In other-inputs, the smallest site's images are rotated. In rare-outcome, one example in ten
+    is positive, but half of the test examples are.
+  - >
+    Chains run for 30 rounds and deliver their last model. Pooled training and the sites alone take three times as many
+    steps, and keep the model with the lowest validation loss. A site alone is tested only on its own kind of data, which
+    is easy if it has few classes.
+simulation:
+  run: {rounds: 30, encryption: false}
+parts:
+  - name: table
+    title: A table
+    axes:
+      - name: situation
+        points:
+          - {name: 2-sites, simulation: {run: {task: "digits:sites=2"}}}
+          - {name: 3-sites, simulation: {run: {task: "digits:sites=3"}}}
+          - {name: 4-sites, simulation: {run: {task: "digits:sites=4"}}}
+          - {name: 5-sites, simulation: {run: {task: "digits:sites=5"}}}
+          - {name: 8-sites, simulation: {run: {task: "digits:sites=8"}}}
+          - {name: one-large, simulation: {run: {task: "digits:size_skew=3"}}}
+          - {name: own-classes, simulation: {run: {task: "digits:differ=classes"}}}
+          - {name: other-inputs, simulation: {run: {task: "digits:differ=inputs"}}}
+          - {name: rare-outcome, simulation: {run: {task: "digits:differ=outcome"}}}
+          - {name: trained-model, simulation: {run: {task: "digits:differ=classes,trained=true"}}}
+      - &training
+        name: training
+        points:
+          - {name: pooled, centralised: best}
+          - {name: default}
+          - {name: fedavg, simulation: {run: {preset: fedavg}}}
+          - {name: alone, centralised: per_site}
+    measures: &measures [final_accuracy, worst_site_accuracy]
+    charts: &charts
+      - {kind: heat_map, title: Overall, measure: final_accuracy, x: training, y: situation}
+      - {kind: heat_map, title: Worst site, measure: worst_site_accuracy, x: training, y: situation}
+  - name: images
+    title: Images
+    axes:
+      - name: situation
+        points:
+          - {name: 2-sites, simulation: {run: {task: "fashion-mnist:sites=2"}}}
+          - {name: 3-sites, simulation: {run: {task: "fashion-mnist:sites=3"}}}
+          - {name: 4-sites, simulation: {run: {task: "fashion-mnist:sites=4"}}}
+          - {name: 5-sites, simulation: {run: {task: "fashion-mnist:sites=5"}}}
+          - {name: 8-sites, simulation: {run: {task: "fashion-mnist:sites=8"}}}
+          - {name: one-large, simulation: {run: {task: "fashion-mnist:size_skew=3"}}}
+          - {name: own-classes, simulation: {run: {task: "fashion-mnist:differ=classes"}}}
+          - {name: other-inputs, simulation: {run: {task: "fashion-mnist:differ=inputs"}}}
+          - {name: rare-outcome, simulation: {run: {task: "fashion-mnist:differ=outcome"}}}
+          - {name: trained-model, simulation: {run: {task: "fashion-mnist:differ=classes,trained=true"}}}
+      - *training
+    measures: *measures
+    charts: *charts
+paper:
+  - claim: With a table, the defaults are at most 2 points below pooled training.
+    source: ours
+    part: table
+    measure: final_accuracy
+    of: {training: default}
+    less: {training: pooled}
+    over: situation
+    at_least: -2
+  - claim: With a table, the defaults are at most 5 points below pooled training at the worst site.
+    source: ours
+    part: table
+    measure: worst_site_accuracy
+    of: {training: default}
+    less: {training: pooled}
+    over: situation
+    at_least: -5
+  - claim: With a table, the defaults are at most 1 point below FedAvg.
+    source: ours
+    part: table
+    measure: final_accuracy
+    of: {training: default}
+    less: {training: fedavg}
+    over: situation
+    at_least: -1
+  - claim: With a table, the defaults are at most 3 points below FedAvg at the worst site.
+    source: ours
+    part: table
+    measure: worst_site_accuracy
+    of: {training: default}
+    less: {training: fedavg}
+    over: situation
+    at_least: -3
+  - claim: With images, the defaults are at most 2 points below pooled training.
+    source: ours
+    part: images
+    measure: final_accuracy
+    of: {training: default}
+    less: {training: pooled}
+    over: situation
+    at_least: -2
+  - claim: With images, the defaults are at most 5 points below pooled training at the worst site.
+    source: ours
+    part: images
+    measure: worst_site_accuracy
+    of: {training: default}
+    less: {training: pooled}
+    over: situation
+    at_least: -5
+  - claim: With images, the defaults are at most 1 point below FedAvg.
+    source: ours
+    part: images
+    measure: final_accuracy
+    of: {training: default}
+    less: {training: fedavg}
+    over: situation
+    at_least: -1
+  - claim: With images, the defaults are at most 3 points below FedAvg at the worst site.
+    source: ours
+    part: images
+    measure: worst_site_accuracy
+    of: {training: default}
+    less: {training: fedavg}
+    over: situation
+    at_least: -3
