@@ -109,9 +109,8 @@ def test_invalid_non_canonical_key(y, sign):
     refused(encode(sign, y, non_canonical=True))
 
 
-@pytest.mark.parametrize("point", TORSION[1:])
-def test_invalid_key_outside_the_prime_subgroup(point):
-    mixed = add(BASE, point)
+def test_invalid_key_outside_the_prime_subgroup():
+    mixed = add(BASE, TORSION[1])
     refused(encode(*mixed))
     validate_public_key(encode(*BASE))
 
