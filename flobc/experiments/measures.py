@@ -387,7 +387,7 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
     shards = build_shards(settings, task)
     alike = settings.partition == "shared"
     examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
-    vector = task.initial_vector(derive_seed(settings.seed, "model"))
+    vector = prepared.initial_model
     # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
     times, calls = (settings.rounds, 1) if kind == "kept" else (1, settings.rounds)
     epochs = prepared.settings.training.epochs

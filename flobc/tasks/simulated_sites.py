@@ -144,9 +144,8 @@ def _draw_shares(options: SiteOptions, rng: np.random.Generator) -> npt.NDArray[
         weights[:_COMMON_CLASSES, -1] = 0
         weights[_COMMON_CLASSES:, :-1] = 0
     elif options.differ == "outcome":
-        weights = np.stack(
-            [weights[0], rng.permutation(np.geomspace(1, 5, options.sites))]
-        )  # up to five times as often
+        odds = rng.permutation(np.geomspace(1, 5, options.sites))  # up to five times those of another site
+        weights = np.stack([weights[0], odds])
     weights /= np.arange(1, options.sites + 1) ** options.size_skew
     shares: npt.NDArray[np.float64] = weights / weights.sum(axis=1, keepdims=True)
     return shares

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.ops.local.kafka import start_kafka
-from tests.support.programs import require_kafka
+from tests.support.programs import locked, require_kafka
 
 ADDRESS_VARIABLE = "FLOBC_TEST_KAFKA"
 """Names a Kafka that is there already, host:port, to run the tests on; they make topics of their own."""
@@ -42,10 +39,3 @@ def kafka_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         users.write_text(users.read_text()[1:])
         if not users.read_text():
             DetachedProcess("Kafka", folder / "pid", folder).stop(30)
-
-
-@contextmanager
-def locked(folder: Path) -> Iterator[None]:
-    with (folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield

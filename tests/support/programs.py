@@ -53,8 +53,7 @@ def share_kafka_classes() -> None:
     """
     archive = fetch_jars().with_name("classes.jsa")
     options = os.environ.get("JAVA_TOOL_OPTIONS", "")
-    with archive.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(archive.parent):
         if not archive.exists():
             with tempfile.TemporaryDirectory(dir=archive.parent) as folder, pytest.MonkeyPatch.context() as patch:
                 written = Path(folder, archive.name)
@@ -84,3 +83,11 @@ def serving(folder: Path, port: int, *command: object) -> Iterator[DetachedProce
         yield process
     finally:
         process.kill()
+
+
+@contextmanager
+def locked(folder: Path) -> Iterator[None]:
+    """Keep the other test processes out of this folder for the length of the block."""
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
