@@ -190,8 +190,8 @@ def _assign_groups(groups: npt.NDArray[np.str_] | None, parties: int) -> list[In
 def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) -> list[Indices]:
     """Return each party's indices of further examples. It gets the share of each stratum that it holds already.
 
-    A stratum is a class or a group, numbered from 0. One that no party holds is given to none, and a party may get
-    nothing. **Shapes**: ``strata`` (N,); ``held`` has the strata of each party's present examples.
+    A stratum is a class or a group, numbered from 0. One that no party holds is divided by the parties' sizes. A party
+    may get nothing. **Shapes**: ``strata`` (N,); ``held`` has the strata of each party's present examples.
 
     >>> [len(rows) for rows in assign_in_proportion(np.array([0, 0, 1, 1]), [np.array([0, 1]), np.array([1])], 0)]
     [3, 1]
@@ -200,9 +200,10 @@ def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) ->
     owners = np.full(len(strata), -1)
     for stratum, members in enumerate(list_members(strata)):
         counts = np.array([np.count_nonzero(own == stratum) for own in held])
-        if counts.any():
-            sizes = _apportion(len(members), counts / counts.sum())
-            owners[rng.permutation(members)] = np.repeat(np.arange(len(held)), sizes)
+        if not counts.any():
+            counts = np.array([len(own) for own in held])
+        sizes = _apportion(len(members), counts / counts.sum())
+        owners[rng.permutation(members)] = np.repeat(np.arange(len(held)), sizes)
     return [np.flatnonzero(owners == party) for party in range(len(held))]
 
 

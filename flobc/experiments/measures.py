@@ -413,7 +413,8 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
 def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
     """Let each site train its own model, and test it on its own kind of data. The mean is weighted by their sizes.
 
-    **Raises** UsageError unless each site has its own validation and test data.
+    A site without test examples is not in the mean. **Raises** UsageError unless each site has its own validation
+    data, and the test data can be divided by site.
     """
     settings = simulation.settings
     if settings.validator_partition != BY_SITE:
@@ -430,7 +431,8 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
                 "A site alone is tested on its own kind of data; give the test set all groups and classes."
             )
         accuracies.append(everywhere[site])
-    mean = statistics.fmean(accuracies, [len(shard) for shard in shards.trainers])
+    sizes = {site: len(shards.trainers[site]) for site, accuracy in enumerate(accuracies) if not math.isnan(accuracy)}
+    mean = statistics.fmean([accuracies[site] for site in sizes], list(sizes.values())) if sizes else math.nan
     return _describe_without_chain(simulation, {"test_accuracy": [mean]}, accuracies)
 
 

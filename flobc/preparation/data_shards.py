@@ -102,7 +102,8 @@ class Shards:
         With whole groups, these are the test examples of the trainer's groups. If the scheme divides by labels, the
         accuracy of each class is weighted by the class's frequency in the shard. With all other schemes, every shard is
         a sample of the same data, so it is the whole test set. The result is None if the task divides its data itself,
-        or if the test set lacks the groups or classes. An accuracy is NaN if the task reports none.
+        or if the test set has no groups or lacks classes. An accuracy is NaN if the task reports none, or if the test
+        set has none of the trainer's groups.
         """
         trainers = self.trainers
         test = self.test
@@ -112,7 +113,7 @@ class Shards:
             if self.test_groups is None:
                 return None
             rows = [np.flatnonzero(np.isin(self.test_groups, names)) for names in trainers.groups]
-            return [task.evaluate(vector, test[each]).accuracy for each in rows] if all(map(len, rows)) else None
+            return [task.evaluate(vector, test[each]).accuracy if len(each) else np.nan for each in rows]
         if trainers.scheme.name not in BY_LABELS:
             return [task.evaluate(vector, test).accuracy] * len(trainers)
         if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":

@@ -25,6 +25,7 @@ from flobc.tasks.models import build_image_cnn, build_mlp
 from flobc.tasks.own_data import HIDDEN, SETTINGS
 
 DIFFERENCES = ("nothing", "labels", "classes", "inputs", "outcome")
+MISTAKES = ("none", "codes", "units", "labels")
 MAX_SITES = 9
 """With more, the smallest site of the digits has hardly any examples to validate on."""
 
@@ -39,6 +40,8 @@ _IMAGES = 7_500
 """So many training images give each site hundreds to thousands, as hospitals have."""
 _TESTS = 4_000
 """A site with a tenth of these has a standard error of about 2 points. The digits are repeated to reach this number."""
+_UNIT_FACTOR = 10
+"""As millimetres for centimetres."""
 _EARLIER_SHARE = 5
 """One in so many training examples belongs to no site. The trained first model has learnt from these."""
 _EARLIER_STEPS = 300
@@ -56,12 +59,18 @@ class SiteOptions:
             other has; ``inputs``: its images are rotated; ``outcome``: the label says whether an example has one
             class in ten, whose frequency differs by site. Half of the test examples then have this outcome.
         trained: Whether the first model has learnt eight of the ten classes from other examples.
+        mistake: What is wrong in one site's training and validation examples. ``codes``: each label has the code of
+            the next class; ``units``: inputs are ten times too large before they are standardised; ``labels``: they
+            are shuffled. The test set then has only the other sites' examples.
+        mistaken_site: The site with the mistake, counted from 0; -1 is the last one.
     """
 
     sites: int = 4
     size_skew: float = 1.0
     differ: str = "labels"
     trained: bool = False
+    mistake: str = "none"
+    mistaken_site: int = -1
 
     def __post_init__(self) -> None:
         if not 2 <= self.sites <= MAX_SITES:
@@ -72,6 +81,12 @@ class SiteOptions:
             raise UsageError(f"Sites cannot differ in {self.differ!r}; use {', '.join(DIFFERENCES)}.")
         if self.trained and self.differ == "outcome":
             raise UsageError("The trained first model predicts classes, not an outcome; leave trained out.")
+        if self.mistake not in MISTAKES:
+            raise UsageError(f"There is no mistake {self.mistake!r}; use {', '.join(MISTAKES)}.")
+        if not -1 <= self.mistaken_site < self.sites:
+            raise UsageError(f"mistaken_site must be from 0 to {self.sites - 1}, not {self.mistaken_site}.")
+        if self.mistake == "none" and self.mistaken_site != -1:
+            raise UsageError("mistaken_site has no effect without a mistake; add one, such as mistake=codes.")
 
 
 class SimulatedSites(TorchTask):
@@ -130,6 +145,13 @@ def _load_sites(data_set: str, options: SiteOptions, source: DataSource) -> Spli
     owners = [_draw_owners(part.labels, shares, rng) for part in parts]
     if options.differ == "inputs":
         parts = [_rotate(part, own == options.sites - 1) for part, own in zip(parts, owners, strict=True)]
+    if options.mistake != "none":
+        mistaken = options.mistaken_site % options.sites
+        for index in (0, 1):
+            parts[index] = _add_mistake(parts[index], owners[index] == mistaken, options.mistake, rng)
+        others = np.flatnonzero(owners[2] != mistaken)
+        parts[2] = parts[2][others]
+        owners[2] = owners[2][others]
     names = np.array([f"site-{site}" for site in range(options.sites)])
     train, validation, test = (names[own] for own in owners)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
@@ -157,6 +179,21 @@ def _draw_owners(labels: Indices, shares: npt.NDArray[np.float64], rng: np.rando
     for site, label in enumerate(shares.argmax(axis=0)):
         owners[np.flatnonzero(labels == label)[site]] = site
     return owners
+
+
+def _add_mistake(
+    examples: Examples, is_wrong: npt.NDArray[np.bool_], mistake: str, rng: np.random.Generator
+) -> Examples:
+    pixels = np.array(examples.features)
+    labels = np.array(examples.labels)
+    if mistake == "codes":
+        labels[is_wrong] = (labels[is_wrong] + 1) % (labels.max() + 1)
+    elif mistake == "labels":
+        labels[is_wrong] = rng.permutation(labels[is_wrong])
+    else:
+        zero = pixels.min(axis=0)  # where standardising has put a raw value of 0
+        pixels[is_wrong] = zero + _UNIT_FACTOR * (pixels[is_wrong] - zero)
+    return Examples(pixels, labels)
 
 
 def _rotate(examples: Examples, is_rotated: npt.NDArray[np.bool_]) -> Examples:

@@ -72,6 +72,12 @@ def test_a_sites_validator_has_its_group_whatever_its_size() -> None:
     assert [set(shard.features[:, 0]) for shard in shards.validators] == [{0}, {1}, {2}, {3}]
 
 
+def test_sites_share_the_validation_examples_of_a_group_without_a_trainer() -> None:
+    splits = replace(SPLITS, validation_groups=["elsewhere"] * 40 + list(SITES[40:]))
+    shards = deal(splits, partition="groups", validator_partition="sites")
+    assert [len(shard) for shard in shards.validators] == [30, 70, 70, 70]
+
+
 def test_each_site_has_one_validator() -> None:
     scenario = "{run: {task: 'examples.numpy_task:task', trainers: 3}, data: {validator_partition: sites}}"
     assert read_simulation("simulation.yaml", scenario).settings.validators == 3

@@ -42,6 +42,18 @@ def test_only_one_site_has_other_inputs():
         assert np.array_equal((changed.features != plain.features).any(axis=(1, 2, 3)), groups == "site-3")
 
 
+@pytest.mark.parametrize(
+    ("mistake", "site"), [("codes", "site-3"), ("units", "site-3"), ("labels,mistaken_site=0", "site-0")]
+)
+def test_one_site_has_the_mistake_and_only_the_others_are_tested(mistake, site):
+    wrong, right = load(f"mistake={mistake}"), load("sites=4")
+    for (changed, groups), (plain, _) in list(zip(list_parts(wrong), list_parts(right), strict=True))[:2]:
+        inputs = set(groups[(changed.features != plain.features).any(axis=(1, 2, 3))])
+        labels = set(groups[changed.labels != plain.labels])
+        assert (inputs, labels) == (({site}, set()) if mistake == "units" else (set(), {site}))
+    assert wrong.test.digest() == right.test[np.flatnonzero(right.test_groups != site)].digest()
+
+
 def test_a_rare_outcome_is_half_of_the_test():
     splits = load("differ=outcome")
     assert splits.train.labels.mean() == pytest.approx(0.1, abs=0.02)
@@ -78,6 +90,9 @@ def test_invalid_a_site_alone_without_its_own_validator():
         ("digits:size_skew=-1", "from 0 to 10"),
         ("digits:differ=all", "cannot differ in 'all'"),
         ("digits:differ=outcome,trained=true", "leave trained out"),
+        ("digits:mistake=all", "no mistake 'all'"),
+        ("digits:mistake=codes,mistaken_site=4", "from 0 to 3"),
+        ("digits:mistaken_site=1", "no effect without a mistake"),
         ("mnist:sites=3", "use digits or fashion-mnist"),
     ],
 )
