@@ -1,7 +1,8 @@
 """The most that one trainer, and any third of the trainers, can move the model (AGG-W11).
 
 The figures are upper bounds over all claims of all trainers, so they follow from the configuration alone. They hold for
-a round in which all trainers take part with equal trust. Scores and trust are not counted as a defence.
+a round in which all trainers take part with equal trust, and none is on probation. Scores and trust are not counted as
+a defence.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple
 
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
-from flobc.protocol.trust import WEIGHT_ONE, compute_length_factors, count_third, find_weight_limit, get_agreed_sizes
+from flobc.protocol.trust import WEIGHT_ONE, compute_length_factors, find_weight_limit, get_agreed_sizes
 
 
 class Influence(NamedTuple):
@@ -28,13 +29,18 @@ class Influence(NamedTuple):
     step: Fraction | None
 
 
+def count_third(trainers: int) -> int:
+    """Return how many of so many trainers may lie together: a third, rounded down, but at least one (AGG-W11)."""
+    return max(trainers // 3, 1)
+
+
 def compute_influence(params: ChainParams, trainers: Collection[bytes], count: int) -> Influence:
     """Return the most that any ``count`` of the trainers can do under the rule ``weighted_mean``.
 
     ``count`` is from 1 to ``count_third(len(trainers))``.
 
     >>> [round(float(value), 2) for value in compute_influence(ChainParams(), [bytes([i]) for i in range(10)], 1)]
-    [0.36, 0.71]
+    [0.17, 0.33]
     """
     agreed = get_agreed_sizes(params.weights)
     if params.weights.weight_by == "equal":
@@ -43,49 +49,37 @@ def compute_influence(params: ChainParams, trainers: Collection[bytes], count: i
     sizes = [agreed[key] for key in largest]
     by_size = compute_length_factors(params.weights)
     lengths = [Fraction(by_size.get(key, PPM), PPM) for key in largest]
-    claims_share = Fraction(params.weights.claims_share_ppm, PPM)
 
     def find_most(gains: Sequence[Fraction]) -> Fraction:
         by_weight_limit = count * Fraction(find_weight_limit(params.weights, len(trainers)), WEIGHT_ONE)
-        return min(
-            _find_most(sizes, gains, len(trainers), count, claims_share), by_weight_limit * max(gains, default=1)
-        )
+        is_unlimited = params.weights.weight_by == "claims"
+        by_sizes = Fraction(1) if is_unlimited else _find_most(sizes, gains, len(trainers), count)
+        return min(by_sizes, by_weight_limit * max(gains, default=1))
 
     factor = Fraction(params.aggregation.norm_factor_ppm, PPM)
     is_bounded = factor and params.scoring.mode != "alone"
     return Influence(find_most([Fraction(1)] * len(sizes)), factor * find_most(lengths) if is_bounded else None)
 
 
-def _find_most(
-    sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, count: int, claims_share: Fraction
-) -> Fraction:
+def _find_most(sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, count: int) -> Fraction:
     """Return the largest sum of weight times gain over ``count`` trainers. A trainer that only claims has the gain 1.
 
     ``sizes`` are the agreed ones in descending order, and ``gains`` belong to them.
     """
     claiming = trainers - len(sizes)
+    # More than half of the trainers reach the limit on claims (AGG-W2). At worst, all others claim almost nothing.
+    at_limit = trainers // 2 + 1 - len(sizes)
     if not sizes:
-        return _find_claimed_share(count, claiming, trainers, claims_share)
+        return Fraction(count, at_limit)
     held = [Fraction(0), *accumulate(size * gain for size, gain in zip(sizes[:count], gains, strict=False))]
     total = sum(sizes)
     most = held[-1] / total
-    if claiming and claims_share == 1:
-        return max(most, Fraction(1))
     # The result is monotonic in the liars' claims, so the worst is none, as above, or the limit.
     for liars in range(1, min(count, claiming) + 1):
         claimed = liars * sizes[-1]
-        all_claimed = claimed / _find_claimed_share(liars, claiming, trainers, claims_share)
+        all_claimed = max(liars, at_limit) * sizes[-1]
         most = max(most, (held[min(count - liars, len(sizes))] + claimed) / (total + all_claimed))
     return most
-
-
-def _find_claimed_share(liars: int, claiming: int, trainers: int, claims_share: Fraction) -> Fraction:
-    """Return the largest share of the counted claims that ``liars`` of the ``claiming`` trainers hold (AGG-W2)."""
-    third = count_third(trainers)
-    if claims_share == 1 or third > claims_share * claiming:
-        return Fraction(1)
-    # Each other member of the largest third holds at least as much as the average trainer outside of it.
-    return claims_share - (third - liars) * (1 - claims_share) / (claiming - third)
 
 
 def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:

@@ -22,7 +22,14 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Approve, encode_record, sign
-from flobc.protocol.params import ChainParams, get_sizes, set_sizes
+from flobc.protocol.params import (
+    ChainParams,
+    get_sizes,
+    is_trust_by_evidence,
+    omit_agreements,
+    set_known_to_differ,
+    set_sizes,
+)
 from flobc.task_api.train_settings import (
     TrainSettings,
     decode_budget,
@@ -41,7 +48,7 @@ Say = Callable[[str], None]
 class Changes:
     """Validators and trainers to add and to remove, as public keys, and new agreed sizes; 0 ends an agreement.
 
-    ``training`` replaces the training settings, unless it is None.
+    ``training`` and ``known_to_differ`` replace the chain's, unless they are None.
     """
 
     add_validators: Collection[bytes] = ()
@@ -50,12 +57,13 @@ class Changes:
     remove_trainers: Collection[bytes] = ()
     sizes: Mapping[bytes, int] = dataclasses.field(default_factory=dict)
     training: TrainSettings | None = None
+    known_to_differ: Collection[bytes] | None = None
 
 
 def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan:
     """Return the plan that makes these changes to the chain in ``state``, and gives it these params.
 
-    The agreed sizes are the chain's with the changes, whichever ``params`` has.
+    The agreed sizes and the trainers known to differ are the chain's with the changes, whichever ``params`` has.
 
     **Raises** UsageError if a member to remove is none, if a member to add is one, or if the chain could not run.
     """
@@ -71,10 +79,11 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
     training = state.configuration.training
     if changes.training is not None and changes.training != decode_train_settings(training):
         training = encode_train_settings(changes.training, decode_budget(state.genesis.training))
+    params = _change_known_to_differ(state, changes, _change_sizes(state, changes, params))
     plan = Plan(
         chain=state.chain,
         configured_at=state.configured_at,
-        configuration=Configuration(tuple(sorted(validators)), _change_sizes(state, changes, params), training),
+        configuration=Configuration(tuple(sorted(validators)), params, training),
         admitted=tuple(sorted(set(changes.add_trainers))),
         removed=tuple(sorted(set(changes.remove_trainers))),
     )
@@ -90,9 +99,30 @@ def _change_sizes(state: ChainState, changes: Changes, params: ChainParams) -> C
     for key, size in changes.sizes.items():
         if size and key not in trainers:
             raise UsageError(f"{key.hex()} would be no trainer of this chain, so it cannot have a size; check the key.")
-        if size and params.weights.weight_by == "equal":
-            raise UsageError("--sizes has no effect with --weight-by equal; leave it out, or add --weight-by examples.")
+        if size and params.weights.weight_by != "examples":
+            raise UsageError(
+                f"--sizes has no effect with --weight-by {params.weights.weight_by}; leave it out, or add "
+                "--weight-by examples."
+            )
     return set_sizes(params, {**get_sizes(state.params), **dict.fromkeys(changes.remove_trainers, 0), **changes.sizes})
+
+
+def _change_known_to_differ(state: ChainState, changes: Changes, params: ChainParams) -> ChainParams:
+    """Return the params with the trainers that are known to differ after the changes. **Raises** UsageError."""
+    trainers = {*state.core.trainers, *changes.add_trainers}.difference(changes.remove_trainers)
+    for key in changes.known_to_differ or ():
+        if key not in trainers:
+            raise UsageError(
+                f"{key.hex()} would be no trainer of this chain, so it cannot be known to differ; check the key."
+            )
+    kept = set(state.params.scoring.known_to_differ).difference(changes.remove_trainers)
+    differing = kept if changes.known_to_differ is None else changes.known_to_differ
+    if differing and not is_trust_by_evidence(params):
+        raise UsageError(
+            "Trainers can be known to differ only with --scoring joint and --trust penalty; choose these, or propose "
+            "--known-to-differ none."
+        )
+    return set_known_to_differ(params, differing)
 
 
 def _validate_training(genesis: Genesis, training: str) -> None:
@@ -203,8 +233,9 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
     """Return the changes that a plan makes to the chain in ``state``, as JSON data."""
     validators = plan.configuration.validators
     both = (state.params, plan.configuration.params)
-    before, after = (dataclasses.asdict(set_sizes(params, {})) for params in both)
+    before, after = (dataclasses.asdict(omit_agreements(params)) for params in both)
     old, new = map(get_sizes, both)
+    differed, differing = (params.scoring.known_to_differ for params in both)
     resized = [key for key in sorted(old | new) if old.get(key) != new.get(key)]
     trainers = {*state.core.trainers, *plan.admitted}.difference(plan.removed)
     return {
@@ -218,6 +249,8 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
         "changed_params": _list_changes("", before, after),
         "changed_training": list_training_changes(state.configuration.training, plan.configuration.training),
         "changed_sizes": [f"{key.hex()}: {old.get(key, 'claimed')} -> {new.get(key, 'claimed')}" for key in resized],
+        "now_known_to_differ": [key.hex() for key in differing if key not in differed],
+        "no_longer_known_to_differ": [key.hex() for key in differed if key not in differing],
         "influence": describe_influence(plan.configuration.params, trainers),
     }
 

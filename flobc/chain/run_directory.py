@@ -42,7 +42,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import ChainParams, set_sizes
+from flobc.protocol.params import ChainParams, omit_agreements
 from flobc.task_api.train_settings import TrainSettings, list_train_settings
 
 MARKER = "settings.json"
@@ -258,7 +258,7 @@ def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
             raise TypeError(f"{name}: expected an object")
     directory = values.pop("data_directory", None)
     values["training"] = TrainSettings(**data["training"])
-    params = set_sizes(params, {})  # settings have no keys; they hold the sizes in the order of the trainers
+    params = omit_agreements(params)  # settings have no keys; they name trainers by number or site
     return ResolvedSettings(**values, params=params, data_directory=None if directory is None else Path(directory))
 
 

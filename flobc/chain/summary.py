@@ -14,7 +14,6 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Header, Reason, compute_header_digest
-from flobc.protocol.chain_metric import read_metric
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import Treatment
@@ -105,7 +104,7 @@ class BlockSummary:
 
 def read_figures(genesis: Genesis, header: Header) -> dict[str, float]:
     """Return the validators' loss and metric of the parent's model by name, as far as the header states them."""
-    stated = {"loss": header.loss, genesis.metric_name: read_metric(header.metric)}
+    stated = {"loss": header.loss, genesis.metric_name: header.metric}
     return {name: value / SCORE_ONE for name, value in stated.items() if value is not None}
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, get_args
 
-from flobc.config.value_types import NO_SIZES, ValueType, choice, path, text
+from flobc.config.value_types import NO_SIZES, NO_TRAINERS, ValueType, choice, names, path, text
 from flobc.config.value_types import sizes as sizes_kind
 from flobc.errors import ParameterError
 from flobc.protocol.parameter_fields import declare, unless, validate_parameters, when
@@ -70,9 +70,18 @@ class ResolvedSettings:
         _RUN,
         NO_SIZES,
         "numbers of examples on which the members agree, one per trainer, such as 9000,500,500; they count in full, "
-        "while mere claims are truncated; 0: only claimed; shards: the true sizes, in a run or simulation",
+        "while a claim counts at most as the median; 0: only claimed; none: all only claimed; shards: the true sizes, "
+        "in a run or simulation, where this is the default if the data is divided by site",
         sizes_kind(),
         read_if=(when("weight_by", "examples"),),
+    )
+    known_to_differ: str = _set(
+        _RUN,
+        NO_TRAINERS,
+        "sites whose data is known to differ, such as north,south, or trainers' numbers from 0 if the data is not "
+        "divided by site; low scores cost them no trust, so scores do not protect the model from their mistakes",
+        names("SITES", "sites' names or trainers' numbers"),
+        read_if=(when("scoring", "joint"), when("trust", "penalty")),
     )
     rounds: int = _set(
         _RUN,

@@ -5,6 +5,8 @@ Quantities carry their unit: ``200ms`` is 200, ``30%`` is 300,000, ``5MB/s`` is 
 
 from __future__ import annotations
 
+import ast
+import contextlib
 import math
 import re
 from collections.abc import Callable
@@ -263,6 +265,24 @@ def sizes() -> ValueType:
     return ValueType(
         "SIZES", f"a whole number for each trainer, such as 900,100, or {SHARD_SIZES} or {NO_SIZES}", parse
     )
+
+
+NO_TRAINERS = "none"
+
+
+def names(metavar: str, expected: str) -> ValueType:
+    """Return the kind for a set of names. Values are sorted texts such as ``north,south``, or ``NO_TRAINERS``."""
+
+    def parse(given: str) -> str:
+        parts = [part.strip() for part in given.split(",")]
+        if given.startswith(("[", "(")):  # a list of a Python program arrives as its text
+            with contextlib.suppress(SyntaxError, TypeError, ValueError):
+                parts = [str(part) for part in ast.literal_eval(given)]
+        if not all(parts):
+            raise ValueError(given)
+        return ",".join(sorted(set(parts))) or NO_TRAINERS
+
+    return ValueType(metavar, f"{expected} with commas between them, or {NO_TRAINERS}", parse)
 
 
 def path(metavar: str = "PATH") -> ValueType:

@@ -28,7 +28,6 @@ from flobc.chain import summary
 from flobc.chain.summary import explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, compute_header_digest
-from flobc.protocol.chain_metric import read_metric
 from flobc.protocol.configuration import Configuration, get_first_configuration
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -312,7 +311,7 @@ class Index:
             header.state,
             header.closing.name.lower(),
             header.loss,
-            read_metric(header.metric),
+            header.metric,
             len(block.accepted),
             len(block.rejected),
             len(block.body.decisions) - len(block.accepted) - len(block.rejected),

@@ -11,7 +11,6 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 
 from flobc.chain.summary import BACKSTOPS, explain_outcome
-from flobc.protocol.chain_metric import read_metric
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE
@@ -150,7 +149,6 @@ def build_environment() -> Environment:
     environment.filters |= {
         "short": lambda data: data.hex()[:SHORT_DIGITS],
         "hex": lambda data: data.hex(),
-        "metric": read_metric,
         "millionths": show_millionths,
         "weight": lambda value: show_percent(value / WEIGHT_ONE),
         "percent": show_percent,

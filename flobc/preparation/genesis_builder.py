@@ -10,20 +10,20 @@ from dataclasses import dataclass
 
 from flobc.chain.seeded_keys import derive_identity
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.config.value_types import NO_SIZES, SHARD_SIZES
+from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.data.task_uri import ENCODING
-from flobc.errors import UsageError
+from flobc.errors import ParameterError, UsageError
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
-from flobc.preparation.data_shards import build_shards, find_source
+from flobc.preparation.data_shards import LazyShards, Shards, build_shards, find_source
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_codec, validate_sizes
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_agreements, validate_codec
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import ChainParams, set_sizes
+from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.task_api.calls import get_chain_metric
 from flobc.task_api.capabilities import DataDependentTask, has_capability
@@ -55,6 +55,14 @@ class PreparedChain:
     validators: tuple[Identity, ...]
 
 
+@dataclass(frozen=True)
+class Agreements:
+    """What the members agree about single trainers, by public key: their sizes, and which are known to differ."""
+
+    sizes: Mapping[bytes, int]
+    known_to_differ: Sequence[bytes]
+
+
 def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
     """Return the trainers' and the validators' keys of a run in one process, derived from its seed."""
     trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
@@ -63,17 +71,21 @@ def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...],
 
 
 def prepare_chain(
-    settings: ResolvedSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
+    settings: ResolvedSettings,
+    task: Task,
+    keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None,
+    shards: Shards | None = None,
 ) -> PreparedChain:
     """Return the data from which a run in one process creates its nodes.
 
-    ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed.
+    ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed. ``shards`` saves
+    loading the data again.
 
     **Raises** UsageError if no chain can run with these parameters.
     """
     trainers, validators = keys or derive_identities(settings)
     members = [key.public_key for key in trainers], [key.public_key for key in validators]
-    genesis, initial = build_genesis(settings, task, *members, list_sizes(settings, task, trainers))
+    genesis, initial = build_genesis(settings, task, *members, find_agreements(settings, task, trainers, shards))
     warn_of_single_step(settings.training, settings.params)
     return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
@@ -87,13 +99,42 @@ def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
         )
 
 
-def list_sizes(settings: ResolvedSettings, task: Task, trainers: Sequence[Identity]) -> dict[bytes, int]:
-    """Return the sizes that the settings give to the trainers, by public key. ``trainers`` are in their own order."""
+def find_agreements(
+    settings: ResolvedSettings, task: Task, trainers: Sequence[Identity], shards: Shards | None = None
+) -> Agreements:
+    """Return what the settings say about the ``trainers``, which are in their own order.
+
+    Without ``shards``, the data is loaded if it is needed. **Raises** ParameterError if a name is no trainer's.
+    """
+    keys = [key.public_key for key in trainers]
+    names = [] if settings.known_to_differ == NO_TRAINERS else settings.known_to_differ.split(",")
+    needs_data = settings.sizes == SHARD_SIZES or (names and settings.partition == "groups")
+    data = (shards or build_shards(settings, task)).trainers if needs_data else ()
+    groups = data.groups if isinstance(data, LazyShards) else []
+    differing = [keys[_find_trainer(name, groups, len(keys))] for name in names]
     if settings.sizes == NO_SIZES:
-        return {}
-    is_measured = settings.sizes == SHARD_SIZES
-    sizes = map(len, build_shards(settings, task).trainers) if is_measured else map(int, settings.sizes.split(","))
-    return {key.public_key: size for key, size in zip(trainers, sizes, strict=True)}
+        return Agreements({}, differing)
+    sizes = map(len, data) if settings.sizes == SHARD_SIZES else map(int, settings.sizes.split(","))
+    return Agreements(dict(zip(keys, sizes, strict=True)), differing)
+
+
+def _find_trainer(name: str, groups: Sequence[Sequence[str]], trainers: int) -> int:
+    """Return the number of the trainer that has the site ``name``. Without ``groups``, the name is that number."""
+    if not groups:
+        if name.isdecimal() and int(name) < trainers:
+            return int(name)
+        raise ParameterError(
+            "known_to_differ",
+            f"--known-to-differ names {name!r}, but the data is not divided by site; give trainers' numbers from 0 to "
+            f"{trainers - 1}.",
+        )
+    by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
+    if name not in by_site:
+        shown = ", ".join(sorted(by_site)[:10]) + (", ..." if len(by_site) > 10 else "")
+        raise ParameterError(
+            "known_to_differ", f"--known-to-differ names {name!r}, but the data has no such site; choose from {shown}."
+        )
+    return by_site[name]
 
 
 def build_genesis(
@@ -101,9 +142,9 @@ def build_genesis(
     task: Task,
     trainers: Iterable[bytes],
     validators: Iterable[bytes],
-    sizes: Mapping[bytes, int] | None = None,
+    agreements: Agreements | None = None,
 ) -> tuple[Genesis, Vector]:
-    """Return the genesis for these public keys and agreed sizes, and the first model.
+    """Return the genesis for these public keys and agreements, and the first model.
 
     **Shapes**: (D,). **Raises** UsageError if the settings do not fit the model.
     """
@@ -121,9 +162,10 @@ def build_genesis(
             settings.training.learning_rate,
             rate,
         )
-    params = set_sizes(settings.params, sizes or {})
+    agreed = agreements or Agreements({}, ())
+    params = set_known_to_differ(set_sizes(settings.params, agreed.sizes), agreed.known_to_differ)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
-    validate_sizes(params, "genesis")
+    validate_agreements(params, "genesis")
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(

@@ -12,7 +12,7 @@ from typing import Any
 # McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1, with all clients in each round.
 _FEDAVG = {
     "scoring": "none",
-    "claims_share": "100%",
+    "weight_by": "claims",
     "min_total_weight": "0%",
     "server_optimizer": "none",
     "codec": "float32",

@@ -37,7 +37,7 @@ from flobc.preparation.presets import ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_AD
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import ModelSpec
-from flobc.protocol.params import AUTO, COORDINATE_RULES, RULES, ChainParams, get_sizes
+from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_AGREED_SIZES, RULES, ChainParams, get_sizes
 from flobc.task_api.capabilities import (
     LoopDeclaringTask,
     PartitionedTask,
@@ -242,7 +242,7 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
     has_end = purpose != "system" or "rounds" in asked
     if not has_end:
         _require_no_end({name: suggested[name] for name in suggested if name.startswith("dp_")} | asked)
-    for derived, source in _derive(values.by_name, asked, has_end=has_end):
+    for derived, source in _derive(values.by_name, asked, purpose, has_end=has_end):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
     _validate_combination(values.by_name, asked, purpose)
     if values.by_name["codec"] == AUTO:
@@ -291,13 +291,15 @@ def _require_no_end(asked: Given) -> None:
         raise ParameterError("schedule", f"--schedule {asked['schedule']} needs --schedule-rounds or --rounds.")
 
 
-def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Given, str]]:
+def _derive(values: Given, asked: Given, purpose: Purpose, *, has_end: bool) -> Iterator[tuple[Given, str]]:
     """Yield the values that follow from others, each time with what they follow from."""
     yield {"data_dir": get_data_directory()}, "the environment"
     if values["trainers"] > values["max_trainers"]:
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if values["validator_partition"] == BY_SITE:
         yield {"validators": values["trainers"]}, f"--validator-partition {BY_SITE}"
+    if purpose != "system" and _has_site_sizes(values):
+        yield {"sizes": SHARD_SIZES}, "--partition groups"
     if asked.get("schedule", "constant") != "constant":
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
     if values["optimizer"] != "sgd" and not _is_private(values):
@@ -308,6 +310,15 @@ def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Giv
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
         yield privacy_defaults.derive_training(values, asked, has_end=has_end), "differential privacy"
+
+
+def _has_site_sizes(values: Given) -> bool:
+    """Return whether the trainers are sites that agree on their true sizes by default, as the sites of a study do.
+
+    Differential privacy is no obstacle, because each private update states its trainer's size anyway.
+    """
+    is_open = values["preset"] in ADAPTABLE and values["weight_by"] == "examples" and values["sizes"] == NO_SIZES
+    return bool(is_open and values["partition"] == "groups" and values["trainers"] <= MAX_AGREED_SIZES)
 
 
 def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
@@ -355,11 +366,17 @@ def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
 
 def _apply_configuration(stored: ResolvedSettings, first: ChainParams, in_force: Configuration) -> ResolvedSettings:
     """Return the settings of a chain after its plans. ``first`` are the params of its genesis."""
-    # A plan gives sizes by key, so no list in the order of the trainers stands for them.
+    # A plan names trainers by key, so no list of their numbers or sites stands for it.
     sizes = stored.sizes if get_sizes(in_force.params) == get_sizes(first) else "from a plan"
+    is_as_first = in_force.params.scoring.known_to_differ == first.scoring.known_to_differ
     training = decode_train_settings(in_force.training)
     return dataclasses.replace(
-        stored, params=in_force.params, training=training, validators=len(in_force.validators), sizes=sizes
+        stored,
+        params=in_force.params,
+        training=training,
+        validators=len(in_force.validators),
+        sizes=sizes,
+        known_to_differ=stored.known_to_differ if is_as_first else "from a plan",
     )
 
 

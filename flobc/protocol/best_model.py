@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from flobc.errors import UsageError
 from flobc.protocol.blocks import CertifiedHeader, Header
-from flobc.protocol.chain_metric import ChainMetric, read_metric
+from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import Genesis
 
 LOSS = ChainMetric("loss", higher_is_better=False)
@@ -43,7 +43,7 @@ def get_monitored(genesis: Genesis, name: str) -> ChainMetric:
 
 def _get_merit(header: Header, metric: ChainMetric) -> int | None:
     """Return a number that is higher for a better parent model, or None if the header has no such figure."""
-    figure = header.loss if metric == LOSS else read_metric(header.metric)
+    figure = header.loss if metric == LOSS else header.metric
     return figure if figure is None or metric.higher_is_better else -figure
 
 

@@ -158,7 +158,7 @@ class Header:
     """The part of a block that validators seal.
 
     ``loss`` and ``metric`` describe the parent block's model, in 1e-6 units. Each is the median of the values that
-    validators reported. The genesis names the metric, and ``read_metric`` reads it.
+    validators reported. The genesis names the metric.
 
     - ``parent``: the digest of the previous header.
     - ``closing_position``, ``log_digest``: where in the log the round closed, and the digest of the log up to there.

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from flobc.errors import UsageError
 
 NO_METRIC = -1
-"""How a report encodes that it has no value. Version 7 had the same bytes, and copied them into headers."""
+"""How a report encodes that it has no value."""
 _LONGEST_NAME = 64
 """Names become titles of columns, and labels in Prometheus."""
 
@@ -46,8 +46,8 @@ def validate_metric(metric: ChainMetric | None) -> None:
         )
 
 
-def read_metric(stated: int | None) -> int | None:
-    """Return the metric of a report or a header in 1e-6 units, or None if it states none."""
+def read_metric(stated: int) -> int | None:
+    """Return the metric of a report in 1e-6 units, or None if it states none."""
     return None if stated == NO_METRIC else stated
 
 

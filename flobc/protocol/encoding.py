@@ -34,7 +34,7 @@ import struct
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, Literal, TypeVar
+from typing import Annotated, Any, Literal, TypeVar
 
 from flobc.errors import LocalProtocolError, RemoteProtocolError
 
@@ -321,15 +321,6 @@ class Signable:
         return b"".join(out)
 
 
-class Extended:
-    """A dataclass that begins with a ``U16`` ``version``. In ``SHORT_VERSION``, its last field has no bytes.
-
-    Decoding gives that field its default.
-    """
-
-    SHORT_VERSION: ClassVar[int]
-
-
 _FORMS: dict[tuple[type[Any], bool], _Form] = {}
 
 
@@ -337,23 +328,8 @@ def _record_form(cls: type[Any], skip_last: bool = False) -> _Form:
     """Return the form of a dataclass, cached; ``skip_last`` leaves out its last field."""
     form = _FORMS.get((cls, skip_last))
     if form is None:
-        is_extended = issubclass(cls, Extended) and not skip_last
-        form = _FORMS[cls, skip_last] = _build_extended_form(cls) if is_extended else _build_record_form(cls, skip_last)
+        form = _FORMS[cls, skip_last] = _build_record_form(cls, skip_last)
     return form
-
-
-def _build_extended_form(cls: type[Any]) -> _Form:
-    short = _build_record_form(cls, skip_last=True)
-    whole = _build_record_form(cls, skip_last=False)
-    prefix = cls.SHORT_VERSION.to_bytes(2, "big")
-
-    def write(out: list[bytes], value: Any) -> None:
-        (short if value.version == cls.SHORT_VERSION else whole).write(out, value)
-
-    def read(reader: _Reader) -> Any:
-        return (short if reader.data[reader.offset : reader.offset + 2] == prefix else whole).read(reader)
-
-    return _Form(write, read, short.minimum)
 
 
 def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:

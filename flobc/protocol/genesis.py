@@ -13,12 +13,19 @@ from typing import Literal, Protocol, TypeVar
 
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
-from flobc.protocol.encoding import U16, U32, U64, Digest, Extended, Key, compute_digest, decode
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.parameter_fields import validate_parameters
-from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_AGREED_SIZES, MAX_JOINT_TRAINERS, ChainParams
+from flobc.protocol.params import (
+    AUTO,
+    COORDINATE_RULES,
+    MAX_AGREED_SIZES,
+    MAX_JOINT_TRAINERS,
+    MAX_KNOWN_TO_DIFFER,
+    ChainParams,
+)
 from flobc.protocol.sync_schemes import get_scheme
-from flobc.protocol.versions import ACCURACY_VERSION, PROTOCOL_VERSION, SUPPORTED_VERSIONS, has_other_version
+from flobc.protocol.versions import PROTOCOL_VERSION, has_other_version
 
 MAX_VALIDATORS = 1000
 """Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
@@ -108,14 +115,13 @@ class ModelSpec:
 
 
 @dataclasses.dataclass(frozen=True)
-class Genesis(Extended):
+class Genesis:
     """Block 0: the model, the members and the params. Its digest is the chain id (CHAIN-1).
 
     ``task`` and ``training`` tell trainers what to train and with which settings; the protocol only hashes them.
     ``salt`` distinguishes chains that are otherwise equal.
     """
 
-    SHORT_VERSION = ACCURACY_VERSION
     version: U16
     name: str
     task: str
@@ -143,18 +149,16 @@ def decode_genesis(data: bytes, source: str) -> Genesis:
     **Raises** DataError if it has another protocol version, and RemoteProtocolError if it is damaged.
     """
     version = int.from_bytes(data[:2], "big")
-    doubt = ""
     try:
         genesis = decode(Genesis, data)
-        if version in SUPPORTED_VERSIONS:
+        if version == PROTOCOL_VERSION:
             return genesis
     except RemoteProtocolError:
         if not has_other_version(data):
             raise
-        doubt = ", or restore its genesis if that is damaged"
     raise DataError(
         f"The chain in {source} has protocol version {version}, but this release of FLoBC has version "
-        f"{PROTOCOL_VERSION}; use the release that made the chain{doubt}."
+        f"{PROTOCOL_VERSION}; use the release that made the chain."
     )
 
 
@@ -168,7 +172,7 @@ def validate_genesis(genesis: Genesis) -> None:
 
     **Raises** UsageError, which names the field, what was expected and what was found.
     """
-    if genesis.version not in SUPPORTED_VERSIONS:
+    if genesis.version != PROTOCOL_VERSION:
         raise UsageError(
             f"This genesis has protocol version {genesis.version}, but this program supports version "
             f"{PROTOCOL_VERSION}; use the release that made the genesis."
@@ -184,11 +188,21 @@ def validate_genesis(genesis: Genesis) -> None:
     validate_admission(genesis.params, len(genesis.trainers))
     validate_parameters(genesis.params)
     validate_codec(genesis.params)
-    validate_sizes(genesis.params, "genesis")
+    validate_agreements(genesis.params, "genesis")
 
 
-def validate_sizes(params: ChainParams, where: str) -> None:
-    """Check the agreed sizes of a genesis or a plan; ``where`` says which (AGG-W9). **Raises** UsageError."""
+def validate_agreements(params: ChainParams, where: str) -> None:
+    """Check the agreed sizes and the trainers that are known to differ (AGG-W9, TRUST-25).
+
+    ``where`` says whether they are those of a genesis or of a plan. **Raises** UsageError.
+    """
+    differing = params.scoring.known_to_differ
+    if len(differing) > MAX_KNOWN_TO_DIFFER:
+        raise UsageError(
+            f"The {where} names {len(differing)} trainers as known to differ, but the limit is {MAX_KNOWN_TO_DIFFER}; "
+            "name fewer."
+        )
+    validate_keys("trainers that are known to differ", differing, where)
     sizes = params.weights.sizes
     if len(sizes) > MAX_AGREED_SIZES:
         raise UsageError(f"The {where} has {len(sizes)} agreed sizes, but the limit is {MAX_AGREED_SIZES}; name fewer.")

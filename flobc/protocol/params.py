@@ -8,7 +8,7 @@ declared defaults are those of the preset ``default``.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
@@ -40,6 +40,8 @@ MAX_JOINT_TRAINERS = 25_000
 """Upper limit of ``max_trainers`` with joint scoring. An assessment takes 8 bytes for each trainer."""
 MAX_AGREED_SIZES = 2_000
 """Largest number of agreed sizes. Each takes 40 bytes of a plan, which must fit into a log record (WIRE-11)."""
+MAX_KNOWN_TO_DIFFER = 2_000
+"""Largest number of trainers that are known to differ. Each takes 32 bytes of a plan, beside the agreed sizes."""
 MAX_VOTES_PER_BATCH = 512
 """Upper limit of ``max_votes_per_batch``.
 
@@ -56,6 +58,8 @@ class ScoringParams:
     - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Validators
       multiply an update by 2^-``probe_shift`` before they score it.
     - ``none``: validators only check that payloads are well formed.
+
+    ``known_to_differ`` are the trainers whose trust joint scoring never lowers, in ascending order of key (TRUST-25).
     """
 
     mode: Literal["joint", "alone", "none"] = declare(
@@ -123,6 +127,7 @@ class ScoringParams:
         unit="halvings",
         read_if=(when("scoring", "alone"),),
     )
+    known_to_differ: tuple[Key, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -344,5 +349,20 @@ def set_sizes(params: ChainParams, sizes: Mapping[bytes, int]) -> ChainParams:
 
 
 def get_sizes(params: ChainParams) -> dict[bytes, int]:
-    """Return the sizes that the params hold, by trainer, even if the chain weighs all trainers equally."""
+    """Return the sizes that the params hold, by trainer, even if the chain does not weigh by them."""
     return {item.trainer: item.examples for item in params.weights.sizes}
+
+
+def set_known_to_differ(params: ChainParams, trainers: Iterable[bytes]) -> ChainParams:
+    """Return the params in which exactly these trainers are known to differ (TRUST-25)."""
+    return replace(params, scoring=replace(params.scoring, known_to_differ=tuple(sorted(set(trainers)))))
+
+
+def is_trust_by_evidence(params: ChainParams) -> bool:
+    """Return whether trust follows the evidence of joint scoring. Only then does ``known_to_differ`` have an effect."""
+    return params.scoring.mode == "joint" and params.trust.policy == "penalty"
+
+
+def omit_agreements(params: ChainParams) -> ChainParams:
+    """Return the params without what members agreed about single trainers: sizes, and which are known to differ."""
+    return set_known_to_differ(set_sizes(params, {}), ())

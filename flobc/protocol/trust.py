@@ -226,24 +226,16 @@ class WeightParams:
     """How trust and the number of examples determine a weight.
 
     ``sizes`` are those on which the members agreed, in ascending order of key. All other trainers only claim theirs.
-    Nobody can check a claim, so the largest claims are truncated; see ``find_claim_limit``.
+    Nobody can check a claim, so it counts at most as the median size; see ``count_sizes``.
     """
 
-    weight_by: Literal["equal", "examples"] = declare(
+    weight_by: Literal["equal", "examples", "claims"] = declare(
         "examples",
-        "whether an update's weight follows its trainer's number of examples",
-        choices=("equal", "examples"),
+        "what an update's weight follows; examples: its trainer's agreed size, or else its claimed number of examples "
+        "up to the median of all trainers; claims: every claim in full, as in FedAvg; equal: neither",
+        choices=("equal", "examples", "claims"),
     )
     sizes: tuple[AgreedSize, ...] = ()
-    # The most with which liars cannot outweigh the others. Less is impossible for two trainers.
-    claims_share_ppm: int = declare(
-        500_000,
-        "largest share of all claimed examples that the third of the trainers with the highest claims can hold; "
-        "100%: all claims count in full",
-        minimum=PPM // 2,
-        maximum=PPM,
-        read_if=(when("weight_by", "examples"),),
-    )
     # This limits how far a single submitter can move the model.
     min_total_weight_ppm: int = declare(
         500_000,
@@ -261,7 +253,7 @@ class WeightParams:
 
 
 def get_agreed_sizes(params: WeightParams) -> dict[bytes, int]:
-    """Return the agreed sizes by trainer. There are none if the chain weighs all trainers equally."""
+    """Return the agreed sizes by trainer. There are none unless ``weight_by`` is ``examples``."""
     return {item.trainer: item.examples for item in params.sizes if params.weight_by == "examples"}
 
 
@@ -271,17 +263,31 @@ class Standing(NamedTuple):
     trust: int
     num_examples: int
     agreed: int = 0
+    is_on_probation: bool = False
 
 
 def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Sequence[Standing]) -> list[int]:
-    """Return the size with which each of ``standings`` counts among the ``active`` trainers (AGG-W2)."""
+    """Return the size with which each of ``standings`` counts among the ``active`` trainers (AGG-W2).
+
+    More than half of the trainers reach the lower median, so a liar never counts for more than any of these.
+
+    >>> trainers = [Standing(trust=1, num_examples=claim) for claim in (50, 100, 120, 10**9)]
+    >>> count_sizes(WeightParams(), trainers, trainers)
+    [50, 100, 100, 100]
+
+    **Source**: weight truncation; Portnoy, Tirosh and Hendler, arXiv 2004.04986.
+    """
     if params.weight_by == "equal":
         return [1] * len(standings)
-    claiming = [standing.num_examples for standing in active if not standing.agreed]
-    usual = compute_lower_median([claim for claim in claiming if claim] or [1])
-    agreed = [standing.agreed for standing in active if standing.agreed]
-    maximum = find_claim_limit([claim or usual for claim in claiming], params.claims_share_ppm, agreed)
-    return [standing.agreed or min(standing.num_examples or usual, maximum) for standing in standings]
+    known = [standing for standing in active if standing.agreed or standing.num_examples]
+    # A crowd of newcomers could otherwise choose the median.
+    established = [standing for standing in known if not standing.is_on_probation] or known
+    median = compute_lower_median([standing.agreed or standing.num_examples for standing in established] or [1])
+    if params.weight_by == "claims":
+        return [standing.num_examples or median for standing in standings]
+    # Among three trainers, a huge claim makes the largest agreed size the median.
+    limit = min([median, *(standing.agreed for standing in active if standing.agreed)])
+    return [standing.agreed or min(standing.num_examples or limit, limit) for standing in standings]
 
 
 def compute_weights(
@@ -291,10 +297,10 @@ def compute_weights(
 
     ``submitters`` are the trainers of the accepted updates, and ``active`` are all active trainers. An active trainer
     that submitted nothing counts with the number of examples that it claimed last. If it has claimed none (0), it
-    counts with the median claim. If all trust is 0, all weights are 0.
+    counts with the median size. If all trust is 0, all weights are 0.
 
-    The trainers in ``left_out`` count only for the truncation of claims. Otherwise the share of a liar that is left out
-    would pass to its accomplices.
+    The trainers in ``left_out`` count only for the limit on claims. Otherwise liars could become the majority that sets
+    it, by getting honest trainers left out.
     """
     standings = [*submitters, *active]
     sizes = count_sizes(params, standings, [*active, *left_out])
@@ -311,42 +317,6 @@ def compute_weights(
 def find_weight_limit(params: WeightParams, active: int) -> int:
     """Return the largest weight of one update with so many active trainers, in 2^-20 (AGG-W4)."""
     return max(WEIGHT_ONE * params.max_weight_ppm // PPM, WEIGHT_ONE // max(active, 1))
-
-
-def count_third(trainers: int) -> int:
-    """Return how many of so many trainers may lie together: a third, rounded down, but at least one (AGG-W2)."""
-    return max(trainers // 3, 1)
-
-
-def find_claim_limit(claims: Sequence[int], share_ppm: int, agreed: Sequence[int] = ()) -> int:
-    """Return the number of examples up to which a claim counts (AGG-W2). ``agreed`` are the other trainers' sizes.
-
-    It is the largest limit with which the largest claims, as many as a third of all trainers, hold at most
-    ``share_ppm`` of the counted claims. Agreed sizes are not part of that sum, and the limit is at most the smallest of
-    them. So no liar gains from another trainer's large size.
-
-    >>> find_claim_limit([10**9, 100, 100], 500_000), find_claim_limit([10**9], 500_000, agreed=[8_000, 100])
-    (200, 100)
-
-    **Source**: weight truncation; Portnoy, Tirosh and Hendler, arXiv 2004.04986.
-    """
-    ordered = sorted(claims, reverse=True)
-    third = count_third(len(claims) + len(agreed))
-
-    def is_allowed(limit: int) -> bool:
-        counted = [min(claim, limit) for claim in ordered]
-        return PPM * sum(counted[:third]) <= share_ppm * sum(counted)
-
-    low = 1
-    high = max(ordered, default=1)
-    if share_ppm < PPM:
-        high = min([high, *agreed])
-    if is_allowed(high) or not is_allowed(low):  # of too few claims, even equal ones exceed the share
-        return high
-    while high - low > 1:  # the share of the largest claims grows with the limit
-        middle = (low + high) // 2
-        low, high = (middle, high) if is_allowed(middle) else (low, middle)
-    return low
 
 
 def compute_length_factors(params: WeightParams) -> dict[bytes, int]:

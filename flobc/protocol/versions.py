@@ -1,10 +1,7 @@
-"""The version of the protocol, and the older versions that this release still reads (CHAIN-31)."""
+"""The version of the protocol. A release reads only chains of its own version (CHAIN-31)."""
 
-PROTOCOL_VERSION = 8
+PROTOCOL_VERSION = 9
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
-ACCURACY_VERSION = 7
-"""In this version, the metric of every chain is the accuracy. Its chains still verify and run (CHAIN-31)."""
-SUPPORTED_VERSIONS = (ACCURACY_VERSION, PROTOCOL_VERSION)
 
 
 def has_other_version(data: bytes) -> bool:
@@ -12,4 +9,4 @@ def has_other_version(data: bytes) -> bool:
 
     Only versions up to 255 count, because other bytes are more likely no genesis at all.
     """
-    return len(data) >= 2 and data[0] == 0 and data[1] not in (0, *SUPPORTED_VERSIONS)
+    return len(data) >= 2 and data[0] == 0 and data[1] not in (0, PROTOCOL_VERSION)

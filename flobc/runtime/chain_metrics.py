@@ -115,7 +115,7 @@ class TrustGauges:
             self._meter.clear("flobc_model_loss")
         if header.loss is not None:
             self._meter.set("flobc_model_loss", header.loss / SCORE_ONE, configured_at=str(header.configured_at))
-        if (value := read_metric(header.metric)) is None:
+        if (value := header.metric) is None:
             self._meter.clear("flobc_model_metric")  # the last value is that of an older model
         else:
             self._meter.set("flobc_model_metric", value / SCORE_ONE, metric=state.genesis.metric_name)

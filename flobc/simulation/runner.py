@@ -35,6 +35,7 @@ from flobc.chain.run_directory import (
 )
 from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.device import set_device
 from flobc.preparation.data_shards import Shards, build_shards, find_source
@@ -45,6 +46,7 @@ from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
+from flobc.protocol.params import get_sizes, set_sizes
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
@@ -232,16 +234,17 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
 
 
 def prepare_run(settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None) -> PreparedChain:
-    """Return the federation of a new run, or of the one in ``root``, whose genesis keeps version, training and metric.
+    """Return the federation of a new run, or of the one in ``root``, whose genesis keeps sizes, training and metric.
 
     **Raises** UsageError if anything else differs from the run in ``root``.
     """
-    prepared = prepare_chain(settings, task)
+    prepared = prepare_chain(settings, task, shards=shards)
     if root is not None and is_run_directory(root):
         first = load_genesis(root)
-        genesis = dataclasses.replace(
-            prepared.genesis, version=first.version, training=first.training, metric=first.metric
-        )
+        params = prepared.genesis.params
+        if settings.sizes == SHARD_SIZES:  # other sizes mean other data, which validate_same_task judges
+            params = set_sizes(params, get_sizes(first.params))
+        genesis = dataclasses.replace(prepared.genesis, params=params, training=first.training, metric=first.metric)
         prepared = dataclasses.replace(prepared, genesis=genesis)
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)

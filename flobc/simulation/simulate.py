@@ -14,7 +14,7 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
 from flobc.preparation.data_shards import Shards, build_shards
-from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, list_sizes
+from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.resolve import fit_to_model
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
@@ -89,7 +89,7 @@ def run_simulation(
     observer = observer or Observer()
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
     observer.on_data(shards.describe(task))
-    prepared = prepare_chain(simulation, task)
+    prepared = prepare_chain(simulation, task, shards)
     get_monitored(prepared.genesis, simulation.settings.monitor)  # refuses before anything is written
     uses_processes = named and workers > 1 and gains_from_processes(simulation, task, shards)
     processes = open_processes(settings, task, workers if uses_processes else 1, is_named=named)
@@ -114,7 +114,7 @@ def gains_from_processes(simulation: SimulationSpec, task: Task, shards: Shards)
     return awake >= MIN_FOR_PROCESSES and get_device().type == "cpu" and prefers_many(task, shards.test)
 
 
-def prepare_chain(simulation: SimulationSpec, task: Task) -> PreparedChain:
+def prepare_chain(simulation: SimulationSpec, task: Task, shards: Shards | None = None) -> PreparedChain:
     """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
     trainers, validators = derive_identities(settings)
@@ -122,7 +122,7 @@ def prepare_chain(simulation: SimulationSpec, task: Task) -> PreparedChain:
     members = [key.public_key for index, key in enumerate(trainers) if index not in late]
     added = list_joiners(simulation.scenario, settings, "validator")
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
-    genesis, initial = build_genesis(settings, task, members, first, list_sizes(settings, task, trainers))
+    genesis, initial = build_genesis(settings, task, members, first, find_agreements(settings, task, trainers, shards))
     return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
@@ -137,6 +137,7 @@ def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: S
     operator = state.genesis.params.admission.operator
     params["admission"]["operator"] = operator and operator.hex()
     params["weights"]["sizes"] = {key.hex(): size for key, size in get_sizes(state.genesis.params).items()}
+    params["scoring"]["known_to_differ"] = [key.hex() for key in state.genesis.params.scoring.known_to_differ]
     return Results(
         scenario=simulation.text,
         settings=asked | {"params": params},

@@ -48,8 +48,12 @@ agreed_sizes:
   training: {batch_size: 2, learning_rate: 0.002}
   data: {partition: "quantity:0.5"}
   attacks: {trainers: ["scaling:factor=30@29%"]}
+known_to_differ:
+  run: {trainers: 5, validators: 1, rounds: 3, sync: bsp, known_to_differ: "0,1,2,3,4", weight_by: claims, codec: int16}
+  data: {partition: "quantity:2"}
+  attacks: {trainers: ["sign_flip@20%"]}
 backdoor:
-  run: {trainers: 7, validators: 1, rounds: 3, sync: bsp, aggregator: excess_filter, codec: int16}
+  run: {trainers: 7, validators: 1, rounds: 3, sync: bsp, aggregator: excess_filter, weight_by: equal, codec: int16}
   data: {partition: "quantity:2"}
   attacks: {trainers: ["backdoor:size=1,value=8@29%"]}
 absences:

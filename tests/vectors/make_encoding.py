@@ -157,7 +157,13 @@ def build_reconfiguration() -> dict[str, Any]:
     chain = ChangingChain(validators=2, trainers=2)
     added = identity("trainer", 2)
     sizes = (AgreedSize(added.public_key, 1_000),)
-    plan = chain.build_plan(admitted=[added], removed=[chain.trainers[1]], round_timeout_ms=5_000, sizes=sizes)
+    plan = chain.build_plan(
+        admitted=[added],
+        removed=[chain.trainers[1]],
+        round_timeout_ms=5_000,
+        sizes=sizes,
+        known_to_differ=(added.public_key,),
+    )
     values: dict[str, Any] = {"plan": plan, "approval": chain.approve(0, plan)}
     chain.approve(1, plan)
     values["state with a scheduled plan"] = chain.state.core

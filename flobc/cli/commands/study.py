@@ -68,7 +68,9 @@ _REFUSED = {
     "--task": "the task follows the study's name; write flobc study propose NAME TASK",
     "--attack": "services contain no attacks; leave it out, or use flobc run",
 }
-_PARAMETERS = [item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name != "sizes"]
+_PARAMETERS = [
+    item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name not in ("sizes", "known_to_differ")
+]
 _COMMON = ("--dir", "--release", "--dataset", "--purpose", "--label", "--schema", "--rounds", "--dp-epsilon")
 _TERMS = "the study"
 _DATASET = text("a name", metavar="DATASET")

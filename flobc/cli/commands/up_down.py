@@ -168,7 +168,8 @@ def read_configuration(root: Path, given: Given) -> Configuration | None:
 
     So a system whose chain is unreadable still starts without these options. **Raises** UsageError.
     """
-    flags = [PARAMETERS[name].flag for name in given if PARAMETERS[name].is_of_chain or name in ("validators", "sizes")]
+    of_members = ("validators", "sizes", "known_to_differ")
+    flags = [PARAMETERS[name].flag for name in given if PARAMETERS[name].is_of_chain or name in of_members]
     genesis = load_genesis(root)
     if not flags or not find_sealed_height(root, get_chain_id(genesis)):
         return None

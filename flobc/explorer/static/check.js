@@ -75,8 +75,7 @@ async function checkBlock(bytes, genesis) {
   const digest = computeDigest("Header", bytes.header);
   require(document.querySelector("[data-digest]").textContent === digest, `the header's bytes hash to ${digest}`);
   requireShown("field", header);
-  // In protocol version 7, a header without a value may have -1.
-  requireMillionths({ ...header, metric: Number(header.metric) === -1 ? null : header.metric });
+  requireMillionths(header);
   require(bytes.decisions.length === header.num_decisions, "the block has another number of decisions than its header says");
   require(computeRoot(bytes.decisions) === header.decisions_root, "the decisions do not match the header's Merkle root");
   requireRows(bytes.decisions.map(readDecision));

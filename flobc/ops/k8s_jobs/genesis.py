@@ -19,13 +19,13 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.config.directories import get_data_directory
-from flobc.errors import RemoteProtocolError, TransientError, UsageError
+from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode
-from flobc.protocol.genesis import Genesis, validate_genesis
+from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
@@ -71,8 +71,8 @@ def publish_genesis(options: Sequence[str]) -> None:
 def _require_supported(client: NamespaceClient, chain: str) -> None:
     """Check that this version of FLoBC can continue the chain. **Raises** UsageError, before any pod is replaced."""
     try:
-        validate_genesis(decode(Genesis, client.get("configmaps", chain).entries["genesis"]))
-    except (UsageError, RemoteProtocolError) as error:
+        validate_genesis(decode_genesis(client.get("configmaps", chain).entries["genesis"], f"ConfigMap {chain}"))
+    except (UsageError, DataError, RemoteProtocolError) as error:
         raise UsageError(
             f"This version of FLoBC cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
             "Keep the images (image.tag) of the version that runs now, or see the chart's UPGRADING.md."

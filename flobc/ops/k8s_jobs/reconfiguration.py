@@ -37,7 +37,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import get_sizes, set_sizes
+from flobc.protocol.params import omit_agreements
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 from flobc.task_api.train_settings import decode_budget, decode_train_settings
 
@@ -48,7 +48,8 @@ NEXT_PLAN = "flobc/next-plan"
 ANSWER_S = 60.0
 SETTLE_S = 30.0
 APPROVAL_S = 180.0
-_SIZES = re.compile(r"--sizes[ =](\S+)")
+_AGREEMENTS = ("--sizes", "--known-to-differ")
+"""The Job has no trainer's key, so it cannot change what these options say about single trainers."""
 
 
 def approve_values(options: Sequence[str]) -> None:
@@ -75,11 +76,13 @@ def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
             f"The values change the chain from '{earlier[0]}' to '{' '.join(options)}', but "
             "reconfiguration.autoApprove is false; set it to true, or restore the values."
         )
-    if any(_SIZES.findall(text) != _SIZES.findall(" ".join(options)) for text in earlier):
-        raise UsageError(
-            "chain.options change --sizes, which apply only to a new chain; restore them, and agree on other sizes "
-            "with flobc ops reconfigure propose --sizes."
-        )
+    for flag in _AGREEMENTS:
+        pattern = re.compile(rf"{flag}[ =](.+?)(?= --|$)")
+        if any(pattern.findall(text) != pattern.findall(" ".join(options)) for text in earlier):
+            raise UsageError(
+                f"chain.options change {flag}, which applies only to a new chain; restore it, and make the change "
+                f"with flobc ops reconfigure propose {flag}."
+            )
     require_same_chain(os.environ["CHAIN"], chain.annotations.get(OPTIONS), options)
     genesis = decode(Genesis, chain.entries["genesis"])
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
@@ -253,7 +256,7 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, ask
     wanted = {keys[f"validator-{index}"].public_key for index in range(count)}
     training = decode_train_settings(asked.training)
     has_training = training == decode_train_settings(state.configuration.training)
-    if wanted == present and has_training and set_sizes(asked.params, get_sizes(state.params)) == state.params:
+    if wanted == present and has_training and omit_agreements(asked.params) == omit_agreements(state.params):
         return None
     if len(present) < state.quorum:
         raise UsageError(

@@ -29,9 +29,9 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import (
     validate_admission,
+    validate_agreements,
     validate_codec,
     validate_keys,
-    validate_sizes,
     validate_validators,
 )
 from flobc.protocol.messages import Approve
@@ -88,7 +88,7 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
     validate_admission(params, len(trainers))
     validate_parameters(params)
     validate_codec(params)
-    validate_sizes(params, "plan")
+    validate_agreements(params, "plan")
 
 
 def can_decide(state: ChainState, plan: Plan) -> bool:

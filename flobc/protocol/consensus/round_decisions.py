@@ -63,7 +63,6 @@ from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
 from flobc.protocol.sync_schemes import compute_discount, decide, is_base_allowed
-from flobc.protocol.versions import ACCURACY_VERSION
 
 MAX_NORM = 2**64 - 1
 
@@ -302,8 +301,6 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
 
 def _combine_metric(state: ChainState) -> int | None:
     reported = [report.metric for report in state.core.reports.values()]
-    if state.genesis.version == ACCURACY_VERSION:  # CHAIN-31
-        return compute_lower_median(reported) if reported else None
     return combine_metric(state.genesis.metric, reported, get_fault_tolerance(len(state.validators)))
 
 

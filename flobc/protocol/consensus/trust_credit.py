@@ -23,6 +23,11 @@ def credit_round(state: ChainState, decisions: Sequence[Decision], evidence: Map
     ``evidence`` is that of joint scoring, by position. Without it, only acceptance and rejection are evidence.
     """
     convicted = state.core.convicted
+    differing = set(state.params.scoring.known_to_differ)
+    # TRUST-25. With 0 in place of a usual update's evidence, trust that was lost before a plan would hardly return.
+    evidence = {
+        index: max(value, PPM) if decisions[index].trainer in differing else value for index, value in evidence.items()
+    }
     results = [
         Scored(
             trainer=item.trainer,

@@ -25,14 +25,15 @@ def weigh(state: ChainState, body: Body) -> Body:
     active = sorted(examples.keys() | (set(get_active_trainers(state)) - scored.keys()))
     trust = effective_trust(state.params.trust, core.trust, tuple(active))
     agreed = get_agreed_sizes(state.params.weights)
+
+    def build_standing(key: bytes, claimed: int) -> Standing:
+        return Standing(trust.get(key, 0), claimed, agreed.get(key, 0), core.trust.entries[key].probation > 0)
+
     weights = compute_weights(
         state.params.weights,
-        [Standing(trust[key], claimed, agreed.get(key, 0)) for key, claimed in examples.items()],
-        [
-            Standing(trust[key], examples.get(key, core.trainers[key].num_examples), agreed.get(key, 0))
-            for key in active
-        ],
-        [Standing(0, claimed, agreed.get(key, 0)) for key, claimed in scored.items() if key not in examples],
+        [build_standing(key, claimed) for key, claimed in examples.items()],
+        [build_standing(key, examples.get(key, core.trainers[key].num_examples)) for key in active],
+        [build_standing(key, claimed) for key, claimed in scored.items() if key not in examples],
     )
     by_trainer = dict(zip(examples, weights, strict=True))
     return set_decisions(

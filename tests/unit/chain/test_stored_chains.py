@@ -31,8 +31,6 @@ from tests.chains import make_chains
 from tests.support.served_chain import ServedChain
 
 HEADS = json.loads((make_chains.FOLDER / "heads.json").read_text())
-OLD = make_chains.FOLDER / "version_7"
-OLD_HEADS = json.loads((OLD / "heads.json").read_text())
 CHAINS = {path.name.removesuffix(".flobc.zip"): path for path in make_chains.FOLDER.glob("*.flobc.zip")}
 
 
@@ -43,13 +41,6 @@ def test_a_stored_chain_verifies_in_full(name: str) -> None:
     assert report.head.hex() == HEADS[name]
     assert report.recomputed == tuple(range(1, report.height + 1))
     assert report.warnings == ()
-
-
-@pytest.mark.parametrize("name", sorted(OLD_HEADS))
-def test_a_chain_of_version_7_verifies_in_full(name: str) -> None:
-    with closing(open_chain(OLD / f"{name}.flobc.zip")) as reader:
-        assert (reader.genesis.version, reader.genesis.metric_name) == (7, "accuracy")
-        assert verify_chain(reader, full=True).head.hex() == OLD_HEADS[name]
 
 
 def read_chain(path: Path) -> tuple[Genesis, list[Block]]:
@@ -71,6 +62,8 @@ def test_the_stored_chains_use_every_shipped_rule() -> None:
     assert {each.payloads for each in params} == {"encrypted", "open"}
     assert any(each.privacy.noise for each in params)
     assert any(each.weights.sizes for each in params)
+    assert any(each.scoring.known_to_differ for each in params)
+    assert {each.weights.weight_by for each in params} == {"examples", "claims", "equal"}
 
 
 def test_the_stored_chains_contain_every_kind_of_judgement() -> None:
@@ -113,7 +106,8 @@ def store_as(kind: str, folder: Path, change: Callable[[bytes], bytes]) -> Path:
 
 @pytest.mark.parametrize("kind", ["run", "export", "archive"])
 @pytest.mark.parametrize(
-    ("version", "has_known_layout"), [(3, True), (3, False), (PROTOCOL_VERSION + 1, False), (1000, True)]
+    ("version", "has_known_layout"),
+    [(3, True), (PROTOCOL_VERSION - 1, False), (PROTOCOL_VERSION + 1, False), (1000, True)],
 )
 def test_another_protocol_version_is_one_sentence(
     tmp_path: Path, kind: str, version: int, has_known_layout: bool
@@ -121,10 +115,9 @@ def test_another_protocol_version_is_one_sentence(
     path = store_as(kind, tmp_path, lambda data: version.to_bytes(2) + (data[2:] if has_known_layout else b"other"))
     with pytest.raises(DataError) as raised:
         flobc.verify(path)
-    doubt = "" if has_known_layout else ", or restore its genesis if that is damaged"
     assert str(raised.value).endswith(
         f"has protocol version {version}, but this release of FLoBC has version {PROTOCOL_VERSION}; use the release "
-        f"that made the chain{doubt}."
+        f"that made the chain."
     )
     assert str(raised.value).startswith(f"The chain in {tmp_path}")
 

@@ -38,7 +38,7 @@ SAMPLES = {
     "data_dir": "/data",
     "preset": "paper",
     "max_staleness": "9",
-    "claims_share": "80%",
+    "known_to_differ": "1",
     "dp_delta": "0.000001",
     "server_optimizer": "yogi",
 }

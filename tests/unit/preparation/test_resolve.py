@@ -212,7 +212,7 @@ def test_every_way_in_gives_the_same_refusal(ways: WaysIn, tmp_path: Path, reque
         "scoring=alone lone_validator=0%",
         "scoring=alone dp_epsilon=1 accept_tolerance=5%",
         "scoring=none max_regression=5%",
-        "weight_by=equal claims_share=60%",
+        "scoring=none known_to_differ=1",
         "dp_epsilon=1 server_momentum=0.5",
         "dp_epsilon=1 epochs=2",
         "dp_epsilon=1 steps=2",
@@ -279,7 +279,7 @@ def test_each_step_replaces_those_before_it_and_names_itself() -> None:
     settings = resolve(read_values({"participation": "80%", "schedule": "linear", "rounds": 7}), task).settings
     expected = {
         "learning_rate": (numpy_task.default_settings.learning_rate, "the task"),
-        "claims_share": (1_000_000, "preset flower"),
+        "weight_by": ("claims", "preset flower"),
         "codec": ("int16", "the task"),
         "participation": (800_000, "given"),
         "schedule_rounds": (7, "follows from --rounds"),

@@ -8,8 +8,7 @@ from hypothesis import strategies as st
 
 from flobc.errors import UsageError
 from flobc.protocol.chain_metric import NO_METRIC, ChainMetric, combine_metric
-from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import decode_genesis, validate_genesis
+from flobc.protocol.genesis import validate_genesis
 from tests.support.dialogue import Chain, build_genesis
 
 
@@ -43,13 +42,6 @@ def test_liars_cannot_flatter_a_model(honest, lies, higher_is_better):
 
 def test_a_chain_without_a_metric_states_none():
     assert combine_metric(None, [5, 5, 5, 5], faulty=1) is None
-
-
-def test_a_genesis_of_version_7_has_no_bytes_for_its_metric():
-    """CHAIN-31."""
-    old, new = replace(build_genesis(), version=7), replace(build_genesis(), metric=None)
-    assert encode(new)[2:] == encode(old)[2:] + b"\0"
-    assert [decode_genesis(encode(each), "here") for each in (old, new)] == [old, new]
 
 
 @pytest.mark.parametrize("name", ["", "loss", "a\nb", "m" * 65])

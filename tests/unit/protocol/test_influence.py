@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 import flobc
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.influence_bounds import compute_influence, describe_influence
+from flobc.chain.influence_bounds import compute_influence, count_third, describe_influence
 from flobc.chain.reconfiguration import Changes, build_plan, describe_plan
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
@@ -31,7 +31,6 @@ from flobc.protocol.trust import (
     WeightParams,
     compute_length_factors,
     compute_weights,
-    count_third,
 )
 from tests.support.dialogue import Chain, build_genesis, build_params, identities
 from tests.support.reconfiguration import ChangingChain
@@ -51,7 +50,7 @@ def start(*sizes: int) -> Chain:
 @pytest.mark.parametrize(
     ("sizes", "clip", "weight"),
     [
-        ((), Fraction(1, 16), Fraction(1, 2)),
+        ((), Fraction(1, 16), Fraction(1, 4)),
         ((100, 100, 100, 1_600), Fraction(1, 4), Fraction(16, 19)),
         ((1_600, 100, 100, 100), Fraction(1, 16), Fraction(1, 19)),
         ((100, 100, 100, 25), Fraction(1, 16), Fraction(1, 13)),
@@ -119,8 +118,7 @@ SIZES = st.integers(1, 30) | st.sampled_from([1, 1_000, 2**60])
 @given(
     st.builds(
         WeightParams,
-        weight_by=st.sampled_from(["examples", "examples", "equal"]),
-        claims_share_ppm=st.sampled_from([500_000, 500_000, 800_000, PPM]),
+        weight_by=st.sampled_from(["examples", "examples", "claims", "equal"]),
         max_weight_ppm=st.sampled_from([PPM, PPM, 250_000]),
     ),
     st.lists(st.tuples(SIZES, st.just(0) | SIZES), min_size=1, max_size=13),
@@ -145,8 +143,8 @@ def test_liars_can_reach_the_stated_share(agreed, count):
     """AGG-W11: the figure is no higher than necessary."""
     params = set_sizes(ChainParams(), dict.fromkeys(TEN[:agreed], 10**6))
     reached = []
-    for others, lie in ((1, 1), (1, 10**12), (10**6, 10**12)):
-        claims = [others] * (10 - count) + [lie] * count
+    for large in range(11):
+        claims = [1] * (10 - large) + [10**12] * large
         everyone = [Standing(1, claim, 10**6 * (at < agreed)) for at, claim in enumerate(claims)]
         reached.append(sum(sorted(compute_weights(params.weights, everyone, everyone))[-count:]) / WEIGHT_ONE)
     assert max(reached) == pytest.approx(float(compute_influence(params, TEN, count).share), abs=0.01)
@@ -157,7 +155,7 @@ def test_liars_can_reach_the_stated_share(agreed, count):
     [
         (
             {},
-            "one trainer at most 36% of the weight and a step of 0.72 median lengths, any 3 together at most 50% of "
+            "one trainer at most 17% of the weight and a step of 0.34 median lengths, any 3 together at most 50% of "
             "the weight and a step of 1 median lengths, in a round with all trainers at equal trust",
         ),
         ({"preset": "fedavg"}, "no limit"),

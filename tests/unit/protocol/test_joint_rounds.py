@@ -475,7 +475,7 @@ def test_the_share_of_a_liar_that_is_left_out_does_not_pass_to_its_accomplice():
     chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
     finish(chain, {0: HARMFUL})
     chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
-    assert chain.state.scoring.current.weights[:2] == (0, WEIGHT_ONE // 3)
+    assert chain.state.scoring.current.weights[:2] == (0, WEIGHT_ONE // 5)
 
 
 def test_one_validator_rejects_nothing():

@@ -18,12 +18,13 @@ PROTOTYPE = replace(SIMPLE.weights, min_total_weight_ppm=1_000_000, max_weight_p
 
 params_strategy = st.builds(
     WeightParams,
-    weight_by=st.sampled_from(["equal", "examples"]),
-    claims_share_ppm=st.integers(500_000, 1_000_000),
+    weight_by=st.sampled_from(["equal", "examples", "claims"]),
     min_total_weight_ppm=st.integers(0, 1_000_000),
     max_weight_ppm=st.integers(1, 1_000_000),
 )
-standings = st.builds(Standing, st.integers(0, 10**9), st.integers(0, 200), st.just(0) | st.integers(1, 200))
+standings = st.builds(
+    Standing, st.integers(0, 10**9), st.integers(0, 200), st.just(0) | st.integers(1, 200), st.booleans()
+)
 active_strategy = st.lists(standings, max_size=8)
 
 
@@ -44,8 +45,7 @@ def submit(*trusts, examples=1):
     "wrong",
     [
         {"weight_by": "size"},
-        {"claims_share_ppm": 0.5},
-        {"claims_share_ppm": 499_999},
+        {"max_weight_ppm": 0.5},
         {"min_total_weight_ppm": 1_000_001},
         {"max_weight_ppm": 0},
     ],
@@ -66,19 +66,13 @@ def test_default_params_are_valid():
 def test_weights_follow_the_formula(params, given_round):
     """AGG-W2 to AGG-W5 and AGG-W8, computed once more with fractions."""
     submitters, active = given_round
-    usual = median_low([examples for _, examples, agreed in active if examples and not agreed] or [1])
-    claims = sorted((examples or usual for _, examples, agreed in active if not agreed), reverse=True)
-    sizes = [agreed for _, _, agreed in active if agreed and params.claims_share_ppm < 10**6]
+    known = [(agreed or examples, is_new) for _, examples, agreed, is_new in active if agreed or examples]
+    usual = median_low([size for size, is_new in known if not is_new] or [size for size, _ in known] or [1])
+    sizes = [standing.agreed for standing in active if standing.agreed]
 
-    def is_allowed(limit):
-        counted = [min(claim, limit) for claim in claims]
-        return sum(counted[: max(1, len(active) // 3)]) * 10**6 <= params.claims_share_ppm * sum(counted)
-
-    highest = max(claims, default=1)
-    maximum = min([max(filter(is_allowed, range(1, highest + 1)), default=highest), *sizes])
-
-    def mass(trust, examples, agreed):
-        return trust * (agreed or min(examples or usual, maximum)) if params.weight_by == "examples" else trust
+    def mass(trust, examples, agreed, _):
+        claim = examples or usual
+        return trust * {"equal": 1, "claims": claim, "examples": agreed or min(claim, usual, *sizes)}[params.weight_by]
 
     masses = [mass(*standing) for standing in submitters]
     minimum = Fraction(params.min_total_weight_ppm, 10**6) * sum(mass(*standing) for standing in active)
@@ -119,12 +113,28 @@ def test_one_active_trainer_gets_everything():
     assert compute_weights(DEFAULT, submit(7), []) == (WEIGHT_ONE,)
 
 
-def test_claimed_examples():
-    """AGG-W2: ignored, or in proportion, and never above the limit."""
-    honest, boasting = ([Standing(10, claim) for claim in (first, 2, 2)] for first in (4, 2**64 - 1))
-    assert compute_weights(DEFAULT, honest, honest) == (WEIGHT_ONE // 3,) * 3
-    assert compute_weights(BY_EXAMPLES, honest, honest) == (WEIGHT_ONE // 2, WEIGHT_ONE // 4, WEIGHT_ONE // 4)
-    assert compute_weights(BY_EXAMPLES, boasting, boasting) == (WEIGHT_ONE // 2, WEIGHT_ONE // 4, WEIGHT_ONE // 4)
+@pytest.mark.parametrize(
+    ("weight_by", "claims", "counted"),
+    [
+        ("equal", (4, 2, 1), (1, 1, 1)),
+        ("claims", (400, 2, 1), (400, 2, 1)),
+        ("examples", (2**64 - 1, 2, 1), (2, 2, 1)),
+        ("examples", (2**64 - 1, 50), (1, 1)),
+        ("examples", (1, 50), (1, 1)),
+        ("examples", (1, 50, 60, 70), (1, 50, 50, 50)),
+    ],
+)
+def test_claimed_examples(weight_by, claims, counted):
+    """AGG-W2: ignored, in full, or up to the median."""
+    everyone = [Standing(10, claim) for claim in claims]
+    weights = compute_weights(WeightParams(weight_by), everyone, everyone)
+    assert weights == tuple(WEIGHT_ONE * size // sum(counted) for size in counted)
+
+
+def test_a_crowd_of_newcomers_does_not_choose_the_median():
+    """AGG-W2."""
+    everyone = [Standing(1, 100)] * 3 + [Standing(1, 10**9, is_on_probation=True)] * 5
+    assert compute_weights(BY_EXAMPLES, everyone, everyone) == (WEIGHT_ONE // 8,) * 8
 
 
 @pytest.mark.parametrize("claim", [1, 600, 2**64 - 1])
@@ -134,10 +144,15 @@ def test_an_agreed_size_counts_in_full_whatever_its_trainer_claims(claim):
     assert compute_weights(BY_EXAMPLES, everyone, everyone) == (WEIGHT_ONE * 6 // 8, WEIGHT_ONE // 8, WEIGHT_ONE // 8)
 
 
-@pytest.mark.parametrize("small", [Standing(1, 100), Standing(1, 100, 100)], ids=["claimed", "agreed"])
-def test_a_claim_gains_nothing_from_a_large_agreed_size(small):
+def test_a_tiny_claim_does_not_take_the_weight_of_the_only_other_claim():
+    """AGG-W2: this is why agreed sizes count for the median."""
+    everyone = [Standing(1, 600, 600), Standing(1, 1), Standing(1, 599)]
+    assert compute_weights(BY_EXAMPLES, everyone, everyone)[2] == WEIGHT_ONE * 599 // 1_200
+
+
+def test_a_claim_counts_at_most_as_the_smallest_agreed_size():
     """AGG-W2."""
-    everyone = [Standing(1, 600, 600), small, Standing(1, 2**64 - 1)]
+    everyone = [Standing(1, 600, 600), Standing(1, 100, 100), Standing(1, 2**64 - 1)]
     assert compute_weights(BY_EXAMPLES, everyone, everyone) == (WEIGHT_ONE * 6 // 8, WEIGHT_ONE // 8, WEIGHT_ONE // 8)
 
 
@@ -147,14 +162,14 @@ def test_a_trainer_that_never_claimed_counts_with_the_median_claim():
     assert compute_weights(BY_EXAMPLES, [first], [first, *[Standing(10, 0)] * 7]) == (WEIGHT_ONE // 4,)
 
 
-@given(st.lists(st.integers(1, 10_000), min_size=1, max_size=12), st.integers(500_000, 1_000_000), st.data())
-def test_a_third_that_lies_gets_at_most_its_share(honest, share_ppm, data):
+@given(st.lists(st.integers(1, 10_000), min_size=1, max_size=12), st.data())
+def test_a_third_that_lies_gets_at_most_its_share(honest, data):
     """AGG-W2: whichever of the others have an agreed size."""
     lies = data.draw(st.lists(st.integers(1, 2**64 - 1), min_size=1, max_size=max(1, len(honest) // 2)))
     everyone = [Standing(1, claim) for claim in lies]
     everyone += [Standing(1, size, size * data.draw(st.booleans())) for size in honest]
-    weights = compute_weights(replace(BY_EXAMPLES, claims_share_ppm=share_ppm), everyone, everyone)
-    assert sum(weights[: len(lies)]) * 10**6 <= share_ppm * WEIGHT_ONE
+    weights = compute_weights(BY_EXAMPLES, everyone, everyone)
+    assert sum(weights[: len(lies)]) * (len(everyone) // 2 + 1) <= len(lies) * WEIGHT_ONE
 
 
 def test_nobody_has_any_mass():

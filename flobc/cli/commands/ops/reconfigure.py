@@ -25,7 +25,7 @@ from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
 from flobc.cli.running_chain import RunningChain, load_members, member_options, request_options
 from flobc.cli.shared_options import PATH, match_sizes
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.value_types import digest, path
+from flobc.config.value_types import NO_TRAINERS, digest, names, path
 from flobc.errors import DataError, UsageError
 from flobc.preparation.genesis_builder import warn_of_single_step
 from flobc.preparation.resolve import change_params, change_training
@@ -57,6 +57,7 @@ def reconfigure() -> None:
         "--remove-trainer",
         "--trainer",
         "--sizes",
+        "--known-to-differ",
         "--learning-rate",
     ),
     example="ops reconfigure propose chain --add-validator KEY --out plan",
@@ -69,6 +70,7 @@ def reconfigure() -> None:
 @option("--remove-trainer", digest("KEY"), "a trainer to remove; repeatable", multiple=True)
 @option("--trainer", digest("KEY"), "a trainer whose size --sizes gives; repeatable", multiple=True)
 @option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples to agree on, one for each --trainer; 0: only claimed")
+@option("--known-to-differ", names("KEYS", "trainers' keys"), "all trainers whose low scores cost no trust, or none")
 @parameter_options(CHAIN_PARAMETERS)
 def propose(
     location: ChainLocation,
@@ -79,6 +81,7 @@ def propose(
     remove_trainer: tuple[bytes, ...],
     trainer: tuple[bytes, ...],
     sizes: str | None,
+    known_to_differ: str | None,
     given: Given,
     console: Console,
 ) -> None:
@@ -89,12 +92,13 @@ def propose(
     if bool(trainer) != (sizes is not None):
         raise UsageError("--trainer and --sizes need each other; give both, with one number for each key.")
     by_trainer = match_sizes(trainer, sizes)
+    differing = None if known_to_differ is None else _read_keys("--known-to-differ", known_to_differ)
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
     steered = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
     params = change_params(state.params, {name: value for name, value in given.items() if name not in steered})
     training = choose_training(state, steered, console) if steered else None
-    changes = Changes(add_validator, remove_validator, add_trainer, remove_trainer, by_trainer, training)
+    changes = Changes(add_validator, remove_validator, add_trainer, remove_trainer, by_trainer, training, differing)
     plan = build_plan(state, changes, params)
     save_plan_file(out, plan)
     hint = (
@@ -102,6 +106,10 @@ def propose(
         f"approve {out} --key KEY --genesis FILE --kafka HOST:PORT --ledger HOST:PORT"
     )
     print_plan(console, state, plan, {"file": str(out)}, hint)
+
+
+def _read_keys(name: str, given: str) -> list[bytes]:
+    return [] if given == NO_TRAINERS else [digest("KEY").read(name, key) for key in given.split(",")]
 
 
 def choose_training(state: ChainState, given: Given, console: Console) -> TrainSettings:
