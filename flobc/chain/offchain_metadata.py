@@ -20,7 +20,7 @@ _MAX_NAME = 60
 
 
 @dataclass(frozen=True)
-class StudyMember:
+class SiteNodes:
     """A site that takes part in a study, with the keys of its nodes."""
 
     name: str
@@ -46,7 +46,7 @@ class StudySummary:
     federation_id: bytes
     proposer: str
     dataset: str
-    members: tuple[StudyMember, ...]
+    members: tuple[SiteNodes, ...]
     not_taking_part: tuple[str, ...]
 
 

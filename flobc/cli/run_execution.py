@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
-from flobc.analysis.site_table import build_site_table, save_site_table
+from flobc.analysis.site_tests import build_site_tests, save_site_tests
 from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
 from flobc.chain.offchain_metadata import Annotations
@@ -102,7 +102,7 @@ def execute(
         check_chain(root, console)
         alone = train_alone(result, console) if compare_alone else []
         if result.sites:
-            save_site_table(root, build_site_table(result.state.height, result.sites, alone))
+            save_site_tests(root, build_site_tests(result.state.height, result.sites, alone))
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from flobc.analysis.absences import Absence
-from flobc.chain.offchain_metadata import StudyMember
+from flobc.chain.offchain_metadata import SiteNodes
 from flobc.protocol.consensus.state import CoreState
 from flobc.text.formatting import show_count
 
@@ -38,7 +38,7 @@ def describe_standing(outcomes: Sequence[str], probation: int, *, has_small_shar
 
 
 def describe_member(
-    member: StudyMember,
+    member: SiteNodes,
     core: CoreState | None,
     absence: Absence | None,
     outcomes: Sequence[str],

@@ -15,7 +15,7 @@ from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import Advice, Notice, list_advice
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, StudyMember
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
 from flobc.errors import FlobcError, VerificationError
@@ -339,7 +339,7 @@ class Explorer:
         largest = max((share for row in shares.values() for share in row.values()), default=0)
         return {"shares": shares, "heights": heights, "largest_share": largest}
 
-    def _list_members(self) -> list[tuple[StudyMember, MemberStanding]]:
+    def _list_members(self) -> list[tuple[SiteNodes, MemberStanding]]:
         study = self.annotations.study
         if study is None:
             return []

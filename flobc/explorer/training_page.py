@@ -16,7 +16,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response, StreamingResponse
 
-from flobc.analysis.site_table import load_site_table
+from flobc.analysis.site_tests import load_site_tests
 from flobc.errors import DataError
 from flobc.explorer.request_handlers import is_own_page, read_height
 from flobc.explorer.sqlite_index import Row
@@ -68,7 +68,7 @@ class TrainingPages:
             ),
         }
         step = self._explorer.queries.step
-        sites = load_site_table(self._explorer.annotations.run)
+        sites = load_site_tests(self._explorer.annotations.run)
         return HTMLResponse(self._explorer.render("training.html", step=step, sites=sites, **charts))
 
     async def compare(self, request: Request) -> Response:

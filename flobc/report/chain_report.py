@@ -15,7 +15,7 @@ from flobc.analysis import contribution
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.analysis.sample_masks import SampleMasks, load_masks
-from flobc.analysis.site_table import SiteTable, load_site_table
+from flobc.analysis.site_tests import SiteTests, load_site_tests
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_spent import compute_spending
 from flobc.chain.readers import ChainReader
@@ -76,7 +76,7 @@ class ChainSummary:
     trust: dict[bytes, list[float | None]]
     epsilons: dict[bytes, float]
     virtual_ms: dict[int, int]
-    sites: SiteTable | None = None
+    sites: SiteTests | None = None
     masks: SampleMasks | None = None
 
     def get_name(self, key: bytes) -> str:
@@ -145,7 +145,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         trust={key: [shares.get(key) for shares in trust] for key in keys},
         epsilons=compute_spending(state),
         virtual_ms=_load_virtual_times(path),
-        sites=load_site_table(annotations.run),
+        sites=load_site_tests(annotations.run),
         masks=load_masks(annotations.run),
     )
 
@@ -302,7 +302,7 @@ def _draw_masks(masks: SampleMasks | None, output: Path) -> Iterator[tuple[str, 
         yield title, "masks"
 
 
-def _draw_sites(sites: SiteTable | None, output: Path) -> Iterator[tuple[str, str]]:
+def _draw_sites(sites: SiteTests | None, output: Path) -> Iterator[tuple[str, str]]:
     """Write the picture of the first sites' results, if there are any. Yield its title and name."""
     if sites is None or not sites.metrics:
         return
@@ -319,7 +319,7 @@ def _draw_sites(sites: SiteTable | None, output: Path) -> Iterator[tuple[str, st
     yield title, "sites"
 
 
-def _build_sites(sites: SiteTable | None) -> list[str]:
+def _build_sites(sites: SiteTests | None) -> list[str]:
     if sites is None:
         return []
     meaning = f"The model of block {sites.height} on each site's own test examples. The chain does not certify this."

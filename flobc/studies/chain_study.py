@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, StudyMember, StudySummary, find_annotations
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes, StudySummary, find_annotations
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError, VerificationError
 from flobc.protocol.genesis import Genesis
@@ -81,7 +81,7 @@ def build_annotations(study: StartedStudy) -> Annotations:
         federation_id=proposed.record.federation,
         proposer=proposed.proposer,
         dataset=proposal.dataset,
-        members=tuple(StudyMember(name, item.trainer, item.validator) for name, item in sorted(study.consents.items())),
+        members=tuple(SiteNodes(name, item.trainer, item.validator) for name, item in sorted(study.consents.items())),
         not_taking_part=tuple(name for name in proposal.sites if name not in study.consents),
     )
     return Annotations(study.names, rounds=proposal.rounds, study=summary)

@@ -15,7 +15,7 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.analysis.site_table import build_site_table, save_site_table
+from flobc.analysis.site_tests import build_site_tests, save_site_tests
 from flobc.chain.local_system_directory import NAMES
 from flobc.chain.offchain_metadata import Annotations, find_annotations, load_names
 from flobc.chain.readers import open_chain
@@ -100,7 +100,7 @@ def test_the_training_page_shows_the_results_at_each_site(root: Path, tmp_path: 
     together = {"site": "<west>", "examples": 20, "loss": 0.5, "roc_auc": float("nan")}
     with viewing(root, find_annotations(root)) as client:
         assert "Sites" not in client.get("/training").text
-        save_site_table(root, build_site_table(1, [together], [together | {"roc_auc": 0.75}]))
+        save_site_tests(root, build_site_tests(1, [together], [together | {"roc_auc": 0.75}]))
         page = client.get("/training").text
     cells = '<td class="n">20</td><td class="n">0.5000</td><td class="n">'
     assert f"<td>&lt;west&gt;</td><td>together</td>{cells}-</td>" in page

@@ -14,7 +14,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.analysis.absences import CAUSES, Absence, Attendance
 from flobc.analysis.problem_notices import Notice
 from flobc.chain.export import export_chain
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, StudyMember
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, SiteNodes
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import VerificationError
@@ -183,7 +183,7 @@ def test_the_explorer_shows_the_study(study):
 
 @pytest.mark.parametrize("cause", CAUSES)
 def test_a_member_that_is_absent_or_rejected_is_not_contributing(cause):
-    member = StudyMember("east", bytes(32), None)
+    member = SiteNodes("east", bytes(32), None)
     assert describe_member(member, None, Absence(member.trainer, cause, 4), ["accepted"]).words == "Absent"
     assert describe_member(member, None, None, ["low score"] * 3).words == "Not contributing"
     assert describe_member(member, None, None, ["accepted"], has_small_share=True).words == "Contributing little"

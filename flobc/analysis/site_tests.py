@@ -27,7 +27,7 @@ class SiteResult:
 
 
 @dataclass(frozen=True)
-class SiteTable:
+class SiteTests:
     """Each site's results for the model of ``height``, each followed by those of the site alone if they are known."""
 
     height: int
@@ -53,34 +53,34 @@ class SiteTable:
         ]
 
 
-def build_site_table(height: int, together: Rows, alone: Rows = ()) -> SiteTable:
+def build_site_tests(height: int, together: Rows, alone: Rows = ()) -> SiteTests:
     """Return the table for the rows of ``RunResult.sites`` and ``RunResult.sites_alone``."""
     results = [
         SiteResult(row["site"], model, row["examples"], _list_values(row))
         for model, rows in (("together", together), ("alone", alone))
         for row in rows
     ]
-    return SiteTable(height, tuple(sorted(results, key=lambda result: result.site)))
+    return SiteTests(height, tuple(sorted(results, key=lambda result: result.site)))
 
 
 def _list_values(row: Mapping[str, Any]) -> dict[str, float]:
     return {name: value for name, value in row.items() if name not in ("site", "examples") and math.isfinite(value)}
 
 
-def save_site_table(root: Path, table: SiteTable) -> None:
+def save_site_tests(root: Path, table: SiteTests) -> None:
     """Write the table into a run's directory. A table of the same height with more results is kept."""
-    stored = load_site_table(root)
+    stored = load_site_tests(root)
     if stored is None or stored.height != table.height or len(stored.results) <= len(table.results):
         write_atomically(root / SITES, [json.dumps(asdict(table), indent=1).encode(), b"\n"])
 
 
-def load_site_table(root: Path | None) -> SiteTable | None:
+def load_site_tests(root: Path | None) -> SiteTests | None:
     """Return the table in a run's directory, or None. **Raises** DataError if the file is damaged."""
     return None if root is None else load_json(root / SITES, _read_table, "delete it")
 
 
-def _read_table(stored: Mapping[str, Any]) -> SiteTable:
-    return SiteTable(int(stored["height"]), tuple(map(_read_result, stored["results"])))
+def _read_table(stored: Mapping[str, Any]) -> SiteTests:
+    return SiteTests(int(stored["height"]), tuple(map(_read_result, stored["results"])))
 
 
 def _read_result(stored: Mapping[str, Any]) -> SiteResult:
