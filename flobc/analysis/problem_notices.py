@@ -4,7 +4,7 @@
 the last ``WINDOW`` blocks, and gives a notice for each one that occurs in at least half of them. So a single bad round
 causes no notice, and a notice ends by itself. Logs, metrics, commands, the Python result and the explorer all use this
 module, so they say the same. Notices have no effect on the chain. Absent trainers are in no block, so ``absences.py``
-finds their notices in the state.
+finds their notices in the state. If a chain has sites, the findings of ``site_table.py`` become notices too.
 
 **Source**: `flobc docs notices` has the thresholds and the measurements behind them.
 """
@@ -12,35 +12,45 @@ finds their notices in the state.
 from __future__ import annotations
 
 import json
-import statistics
+import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, get_args
 
+from flobc.analysis.site_table import (
+    SMALL_SHARE,
+    WINDOW,
+    SiteTable,
+    SiteTotals,
+    has_body,
+    is_repeated,
+    read_block_figures,
+)
 from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import Annotations
-from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
+from flobc.chain.offchain_metadata import Annotations, SiteNodes
+from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Fault, Treatment
-from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 
-Kind = Literal["left_out", "small_share", "backstop", "validators_differ", "absent"]
+Kind = Literal["left_out", "small_share", "backstop", "site_data", "absent"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
-WINDOW = 10
-"""Number of newest blocks from which notices are computed."""
-FEWEST_BLOCKS = 3
-"""A finding becomes a notice only if so many blocks have it."""
 MAX_SHOWN = 5
-_SMALL_SHARE = 1 / 3
-"""A share is small if it is below this part of the share that the trainer's examples would give."""
-_CLEAR_HARM = -0.5
-"""A score is disputed only if it is this far below 0, relative to the usual size. Small shards differ by chance."""
+_LEAST_PROGRESS = 0.05
+"""If the loss has fallen by this part, a repeated backstop means convergence. A weak predictor gains about a tenth."""
 
+_CHECK = "Check this site's codes, units and labels."
+_SITE_DATA = {
+    "misfit": f"The model does not fit the data of {{}}: its loss is far above that of the other sites. {_CHECK}",
+    "misfit_and_lost_share": "The model does not fit the data of {}, and its updates get less than half of the share "
+    f"that its size would give. {_CHECK}",
+    "long_first_update": "The first update of {} was far longer than those of the other sites. Check the units of "
+    "this site's inputs.",
+}
 _LEFT_OUT = {
     "harm": "validators gave them, or its earlier ones, low scores. Check its labels and "
     "preprocessing. If these are right, its data may be of a kind that too few validators have; give "
@@ -83,8 +93,10 @@ _ADVICE = {
     "equal": "Check that equal weights are fair to {}, with far more examples than others.",
     "claim": "Check the number of examples of {}, which counts only in part.",
     "trust": "Check the data of {}, whose updates get little weight.",
-    "regression": "Stop the training or lower its learning rate, because full steps make the model worse.",
-    "dispute": "Check the validation data of {}, whose scores differ from the others'.",
+    "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
+    "misfit": "Check the codes, units and labels of {}, whose data the model does not fit.",
+    "misfit_and_lost_share": "Check the codes, units and labels of {}, whose data gets a poor fit and little weight.",
+    "long_first_update": "Check the units of {}, whose first update was far longer than the others.",
     "stopped": "Start {} again, because the training continues without their data.",
     "failed": "Read the log of {}, whose training failed.",
     "budget_spent": "Expect no more updates from {}, whose privacy budget is spent.",
@@ -99,8 +111,8 @@ class BlockSymptoms:
     """The findings of one block.
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
-    with a usual share. ``opposed``: the trainers with a negative score. ``disputes``: pairs of a validator and a
-    trainer whose update most other validators find harmful. ``is_scored``: whether validators assessed the block.
+    with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
+    block. ``loss``: the one in its header.
     """
 
     height: int
@@ -110,32 +122,32 @@ class BlockSymptoms:
     small: Mapping[bytes, str]
     served: tuple[bytes, ...]
     opposed: tuple[bytes, ...]
-    disputes: tuple[tuple[bytes, bytes], ...]
+    loss: int | None
 
 
 @dataclass(frozen=True)
 class Notice:
-    """Something that keeps happening. ``parties`` are the trainer or the validators that it is about.
+    """Something that keeps happening. ``parties`` are the trainers that it is about.
 
     ``cause`` is one word for programs. ``sentences`` is the text for people, with ``{}`` for the parties' names. A
-    second ``{}`` stands for the ``trainers`` about which validators differ.
+    second ``{}`` stands for them as the value of an option.
     """
 
     kind: Kind
     cause: str
     parties: tuple[bytes, ...]
     sentences: str
-    trainers: tuple[bytes, ...] = ()
 
     def list_names(self, annotations: Annotations) -> list[str]:
-        """Return the parties' names. A party without a name is named by its role and key."""
-        role = "validator" if self.kind == "validators_differ" else "trainer"
-        return [annotations.names.get(key, f"{role} {short_id(key)}") for key in self.parties]
+        """Return the parties' names: that of the site, or of the trainer, or else its key."""
+        sites = {site.trainer: site.name for site in annotations.sites}
+        return [sites.get(key) or annotations.names.get(key, f"trainer {short_id(key)}") for key in self.parties]
 
     def describe(self, annotations: Annotations) -> str:
         """Return the text for people, with the evidence."""
-        trainers = _join_names(map(annotations.get_name, self.trainers))
-        text = self.sentences.format(", ".join(self.list_names(annotations)), trainers)
+        names = self.list_names(annotations)
+        value = shlex.quote(",".join(name.removeprefix("trainer ") for name in names))
+        text = self.sentences.format(", ".join(names), value)
         return (
             f"{text} {_PLAN_ADVICE[self.cause]}" if annotations.study is None and self.cause in _PLAN_ADVICE else text
         )
@@ -181,8 +193,7 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
     opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
     is_scored = bool(body.passes)
-    disputes = _find_disputes(body) if is_scored else ()
-    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, disputes)
+    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, block.header.loss)
 
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
@@ -190,17 +201,16 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     causes = [
         {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
     ]
-    keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed, *signs.disputes)]
-    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
+    keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
+    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys, signs.loss])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, causes, keys = json.loads(text)
+    height, is_scored, has_backstop, causes, keys, loss = json.loads(text)
     left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
-    served, opposed, *pairs = (tuple(map(bytes.fromhex, group)) for group in keys)
-    disputes = tuple((validator, trainer) for validator, trainer in pairs)
-    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, disputes)
+    served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, loss)
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -231,7 +241,7 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     longest = max(1, *(item.clip for item, _ in used))
     notices = {}
     for (item, claim), mass in zip(used, counted, strict=True):
-        if item.share * examples >= _SMALL_SHARE * claim * shares:
+        if item.share * examples >= SMALL_SHARE * claim * shares:
             continue
         factors = {
             "clipped": item.clip / longest,
@@ -244,47 +254,52 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     return notices
 
 
-def _find_disputes(body: Body) -> tuple[tuple[bytes, bytes], ...]:
-    """Return each validator that finds an update useful although most others find it harmful, with its trainer."""
-    relative = {}
-    for key, own in body.passes[-1].measurements.items():
-        usual = statistics.median_high(map(abs, own.scores)) or 1
-        relative[key] = [score / usual for score in own.scores]
-    disputes = []
-    for place, index in enumerate(body.scored):
-        *lower, (highest, key) = sorted((own[place], key) for key, own in relative.items())
-        if len(lower) > 1 and highest >= 1 and statistics.median_high(lower)[0] <= _CLEAR_HARM:
-            disputes.append((key, body.decisions[index].trainer))
-    return tuple(disputes)
+def find_notices(recent: Sequence[BlockSymptoms], first_loss: int | None, table: SiteTable | None) -> list[Notice]:
+    """Return the notices for the findings of the last blocks. Those about the whole chain come first.
+
+    ``first_loss`` is the loss in the header of block 1, or None if it is unknown.
+    """
+    of_sites = list_site_notices(table)
+    named = {key for notice in of_sites for key in notice.parties}
+    # Honest sites lose weight once the model fits them. That needs no attention if it is so, or is expected.
+    served = {
+        bytes.fromhex(row.trainer)
+        for row in (() if table is None else table.rows)
+        if row.is_known_to_differ or (row.validation_loss is not None and row.finding is None)
+    }
+    explained = {"harm": named, "trust": named | served, "clipped": named | served}
+    others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
+    return _find_backstop(recent, first_loss) + of_sites + others
 
 
-def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
-    scored = [signs for signs in recent if signs.is_scored]
+def list_site_notices(table: SiteTable | None) -> list[Notice]:
+    """Return what to check at the sites that stand out in a table, unless they are known to differ."""
+    if table is None:
+        return []
     notices = []
+    for row in table.rows:
+        if row.finding is not None and row.finding in _SITE_DATA and not row.is_known_to_differ:
+            sentences = _SITE_DATA[row.finding]
+            if table.can_mark and row.finding != "misfit":
+                sentences += " If its data is right, train again with --known-to-differ {}."
+            notices.append(Notice("site_data", row.finding, (bytes.fromhex(row.trainer),), sentences))
+    return notices
+
+
+def _find_backstop(recent: Sequence[BlockSymptoms], first_loss: int | None) -> list[Notice]:
+    scored = [signs for signs in recent if signs.is_scored]
     stopped = sum(signs.has_backstop for signs in scored)
-    if _is_repeated(stopped, len(scored)):
-        sentences = (
-            f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, because a "
-            "quorum of validators found that a longer step raises their loss. Unless another notice names trainers, "
-            "this concerns all of them: the model has converged, or --learning-rate is too high. If neither is so, "
-            "some trainers may be hiding harm from the scores."
-        )
-        notices.append(Notice("backstop", "regression", (), sentences))
-    counts = Counter(pair for signs in scored for pair in signs.disputes)
-    disputes = [pair for pair in counts if _is_repeated(counts[pair], len(scored))]
-    if disputes:
-        validators, trainers = (tuple(sorted(set(keys))) for keys in zip(*disputes, strict=True))
-        sentences = (
-            f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} found updates useful "
-            "that most other validators found harmful (trainers: {}). Honest "
-            "validators do this if their data differs, or by chance once the model has converged. The votes cannot "
-            "tell different data from a lie. Updates that only one validator finds useful may undo more of the "
-            f"others' progress as the loss falls, up to about {params.scoring.lone_validator_ppm / PPM:.0%} of it "
-            "(--lone-validator)."
-        )
-        notices.append(Notice("validators_differ", "dispute", validators, sentences, trainers))
-    return notices + _find_trainer_notices(recent)
+    losses = [signs.loss for signs in scored if signs.loss is not None]
+    if first_loss is None or not losses or not is_repeated(stopped, len(scored)):
+        return []
+    if first_loss - losses[-1] >= _LEAST_PROGRESS * abs(first_loss):
+        return []
+    sentences = (
+        f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, and the loss has "
+        f"fallen by less than {_LEAST_PROGRESS:.0%} since the first model. Check whether --learning-rate is too high, "
+        "or the first model fitted already. If neither is so, some trainers may be hiding harm from the scores."
+    )
+    return [Notice("backstop", "regression", (), sentences)]
 
 
 def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
@@ -293,7 +308,7 @@ def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     for key in sorted({key for signs in recent for key in (*signs.left_out, *signs.small)}):
         out = Counter(signs.left_out[key] for signs in recent if key in signs.left_out)
         small = Counter(signs.small[key] for signs in recent if key in signs.small)
-        if not _is_repeated(out.total() + small.total(), rounds[key]):
+        if not is_repeated(out.total() + small.total(), rounds[key]):
             continue
         kind: Kind = "left_out" if out.total() >= small.total() else "small_share"
         if kind == "left_out":
@@ -312,19 +327,18 @@ def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     return notices
 
 
-def _is_repeated(count: int, blocks: int) -> bool:
-    return count >= FEWEST_BLOCKS and 2 * count >= blocks
-
-
 class NoticeWatch:
     """Keeps the findings of the last ``WINDOW`` blocks that it was given. ``height`` is that of the newest one.
 
-    ``params`` are those of the first block that is added.
+    ``params`` are those of the first block that is added. With ``sites``, it also sums all blocks for their table.
     """
 
-    def __init__(self, params: ChainParams, blocks: Iterable[Block] = ()) -> None:
+    def __init__(self, params: ChainParams, blocks: Iterable[Block] = (), sites: Sequence[SiteNodes] = ()) -> None:
         self._params = params
+        self._sites = sites
+        self._totals = SiteTotals()
         self._recent: deque[BlockSymptoms] = deque(maxlen=WINDOW)
+        self._first_loss: int | None = None
         self.height = 0
         for block in blocks:
             self.add(block)
@@ -332,32 +346,50 @@ class NoticeWatch:
     def add(self, block: Block) -> None:
         """Add the next certified block."""
         self._recent.append(read_symptoms(self._params, block))
+        if self._sites:
+            self._totals.add(read_block_figures(block))
+        if block.height == 1:
+            self._first_loss = block.header.loss
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
         self.height = block.height
 
     def catch_up(self, client: LightClient, get_block: Callable[[int], Block | None], height: int) -> None:
-        """Read, verify and add the blocks that are missing in the window that ends at ``height``.
+        """Read, verify and add the missing blocks up to ``height``. Without sites, the first and the window suffice.
 
         Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
         """
-        for wanted in range(max(self.height, height - WINDOW) + 1, height + 1):
+        missing = range(self.height + 1, height + 1)
+        for wanted in missing if self._sites else sorted({*missing[-WINDOW:], *([1] if 1 in missing else [])}):
             block = get_block(wanted)
-            if block is not None and (block.body != EMPTY_BODY or not block.header.num_decisions):
+            if block is not None and has_body(block):
                 require_certified(client, block, wanted)
                 self._params = client.get_configuration(wanted).params
                 self.add(block)
 
+    def build_table(self) -> SiteTable | None:
+        """Return the table of sites, or None if there is no site or no block."""
+        return self._totals.build_table(self._params, self._sites)
+
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
-        return find_notices(self._params, [signs for signs in self._recent if signs.height > self.height - WINDOW])
+        recent = [signs for signs in self._recent if signs.height > self.height - WINDOW]
+        return find_notices(recent, self._first_loss, self.build_table())
 
 
-def read_notices(client: LightClient, get_block: Callable[[int], Block | None], height: int) -> list[Notice]:
+def read_notices(
+    client: LightClient, get_block: Callable[[int], Block | None], height: int, sites: Sequence[SiteNodes] = ()
+) -> list[Notice]:
     """Return the notices that hold after the block at ``height``. **Raises** like ``NoticeWatch.catch_up``."""
-    watch = NoticeWatch(client.genesis.params)
+    watch = NoticeWatch(client.genesis.params, sites=sites)
     watch.catch_up(client, get_block, height)
     return watch.list_notices()
+
+
+def list_site_warnings(table: SiteTable | None) -> list[str]:
+    """Return the texts of ``list_site_notices``, which are shown below a table also after the chain has ended."""
+    names = {bytes.fromhex(row.trainer): row.site for row in (() if table is None else table.rows)}
+    return list_sentences(list_site_notices(table), Annotations(names))
 
 
 def list_sentences(notices: Sequence[Notice], annotations: Annotations) -> list[str]:

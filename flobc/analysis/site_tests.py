@@ -38,23 +38,9 @@ class SiteTests:
         """The names of the loss and the metrics."""
         return list(dict.fromkeys(name for result in self.results for name in result.values))
 
-    @property
-    def titles(self) -> list[str]:
-        """The titles of the columns."""
-        return ["site", "model", "test examples", *self.metrics]
-
-    def list_cells(self) -> list[list[str]]:
-        """Return the rows as texts. A dash stands for a metric that a site's examples do not define."""
-        metrics = self.metrics
-        return [
-            [each.site, each.model, str(each.examples)]
-            + [f"{each.values[name]:.4f}" if name in each.values else "-" for name in metrics]
-            for each in self.results
-        ]
-
 
 def build_site_tests(height: int, together: Rows, alone: Rows = ()) -> SiteTests:
-    """Return the table for the rows of ``RunResult.sites`` and ``RunResult.sites_alone``."""
+    """Return the table for the rows of ``RunResult.site_tests`` and ``RunResult.sites_alone``."""
     results = [
         SiteResult(row["site"], model, row["examples"], _list_values(row))
         for model, rows in (("together", together), ("alone", alone))

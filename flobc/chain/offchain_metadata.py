@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.local_system_directory import NAMES, is_system_directory, load_plan
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis, load_settings
 from flobc.chain.seeded_keys import derive_identity
 from flobc.config.attack_notation import name_attackers
 from flobc.errors import DataError
@@ -21,7 +23,7 @@ _MAX_NAME = 60
 
 @dataclass(frozen=True)
 class SiteNodes:
-    """A site that takes part in a study, with the keys of its nodes."""
+    """A site of a study or a run, with the keys of its nodes."""
 
     name: str
     trainer: bytes
@@ -55,7 +57,7 @@ class Annotations:
     """Names and attacks of nodes by public key, and the height at which training ends; None if it is unknown.
 
     ``run`` is the directory of a run in one process, which may get results per site when it ends. In a ``study``, a
-    site's trainer and validator both have the site's name.
+    site's trainer and validator both have the site's name. ``sites`` are those of a study or a run.
     """
 
     names: Mapping[bytes, str] = field(default_factory=dict)
@@ -63,6 +65,7 @@ class Annotations:
     rounds: int | None = None
     run: Path | None = field(default=None, compare=False)
     study: StudySummary | None = None
+    sites: tuple[SiteNodes, ...] = ()
 
     def get_name(self, key: bytes) -> str:
         """Return a node's name, or else the beginning of its key."""
@@ -94,7 +97,28 @@ def find_annotations(path: Path) -> Annotations:
         keys = (derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers))
         names = {key: f"trainer {index}" for index, key in enumerate(keys)}
     by_key = {key: attacks[name] for key, name in names.items() if name in attacks}
-    return Annotations(names, by_key, find_last_height(path), None if is_system else path)
+    return Annotations(names, by_key, find_last_height(path), None if is_system else path, sites=load_sites(path))
+
+
+def save_sites(root: Path, sites: Sequence[SiteNodes]) -> None:
+    """Write which nodes of a run form a site. A run without sites has no such file."""
+    rows = [[site.name, site.trainer.hex(), (site.validator or b"").hex()] for site in sites]
+    if rows:
+        write_atomically(root / SITE_NODES, [json.dumps({"sites": rows}, indent=1).encode(), b"\n"])
+    else:
+        (root / SITE_NODES).unlink(missing_ok=True)
+
+
+def load_sites(path: Path | None) -> tuple[SiteNodes, ...]:
+    """Return the sites in a run's directory; none for other paths. **Raises** DataError if the file is damaged."""
+
+    def read(stored: Any) -> tuple[SiteNodes, ...]:
+        return tuple(
+            SiteNodes(str(name), bytes.fromhex(trainer), bytes.fromhex(validator) or None)
+            for name, trainer, validator in stored["sites"]
+        )
+
+    return () if path is None or not path.is_dir() else load_json(path / SITE_NODES, read, "delete it") or ()
 
 
 def load_names(path: Path) -> dict[bytes, str]:

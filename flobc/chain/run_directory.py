@@ -48,13 +48,14 @@ from flobc.task_api.train_settings import TrainSettings, list_train_settings
 MARKER = "settings.json"
 TESTS = "rounds.jsonl"
 MACHINES = "machines.txt"
+SITE_NODES = "site_nodes.json"
 NOISE = "noise.key"
 SCENARIO = "scenario.yaml"
 """Name of the file that describes the simulation. Only simulations have this file."""
 _MAX_TEXT_BYTES = 1 << 28
 """Maximum size of a file with settings, test results or a genesis. Larger files are not read."""
 _MAX_LOCK_BYTES = 32
-HALF_MADE = (".genesis.", f".{MARKER}.", "genesis", "lock")
+HALF_MADE = (".genesis.", f".{MARKER}.", f".{SITE_NODES}.", SITE_NODES, "genesis", "lock")
 """If the creation of a run's directory is interrupted, it contains only files whose names start like this."""
 
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
+from flobc.analysis.problem_notices import list_site_warnings
+from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.chain.verification import describe_span
+from flobc.cli.output import print_table, show_text
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.params import PICO
@@ -35,9 +38,10 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
         "blocks_checked": len(history.heights),
         "reconfigurations": [item.header.height for item in report.reconfigurations],
         "trainers": [
-            {"key": key.hex(), "name": _name(report, key), "rounds": rounds, "used": history.used[key]}
+            {"key": key.hex(), "name": _name(report, key), "rounds": rounds}
             for key, rounds in sorted(history.trained.items())
         ],
+        "site_table": describe_site_table(report.site_table),
         "epsilon": history.epsilon,
         "uncertified_files": list(report.uncertified),
     }
@@ -56,7 +60,6 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     if report.reconfigurations:
         heights = _join([str(item.header.height) for item in report.reconfigurations])
         yield "reconfigured", f"validators changed members or settings in block {heights}"
-    yield from _show_trainers(report)
     yield "privacy", _show_privacy(report)
     yield "not proved", "which code, data and noise each trainer really used"
     if report.uncertified:
@@ -107,17 +110,21 @@ def show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
     yield "settings", f"{show_count(proposal.rounds, 'round')}; {_escape(training)}"
 
 
-def _show_trainers(report: ModelReport) -> Iterator[tuple[str, str]]:
-    history = report.history
-    keys = sorted(history.trained, key=lambda key: _name(report, key)) if history.heights else []
-    rounds = show_count(len(history.heights), "round")
-    for key in keys[:_LISTED]:
-        yield (
-            f"trainer {_name(report, key)}",
-            f"trained in {history.trained[key]} of {rounds}, used in {history.used[key]}",
-        )
-    if keys[_LISTED:]:
-        yield "other trainers", f"{len(keys) - _LISTED}; --json lists all"
+def describe_site_table(table: SiteTable | None) -> dict[str, Any] | None:
+    """Return the table of sites with its warnings as JSON data."""
+    return None if table is None else {**asdict(table), "warnings": list_site_warnings(table)}
+
+
+def print_site_table(table: SiteTable | None) -> None:
+    """Print the table of sites and what to check. Of many sites, print those first that stand out."""
+    if table is None:
+        return
+    shown = sorted(table.rows, key=lambda row: not row.remark)[:_LISTED]
+    print()
+    print_table(*list_cells(replace(table, rows=tuple(shown))))
+    if len(shown) < len(table.rows):
+        print(f"... and {len(table.rows) - len(shown)} more; --json lists all")
+    print("", describe_cells(table), *map(show_text, list_site_warnings(table)), sep="\n")
 
 
 def _show_privacy(report: ModelReport) -> str:

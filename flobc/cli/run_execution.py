@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
+from flobc.analysis.site_table import list_cells
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
 from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
@@ -35,7 +36,6 @@ from flobc.cli.output import (
     describe_test,
     print_table,
     replace_infinite,
-    show_share,
     show_steps,
 )
 from flobc.cli.progress import (
@@ -101,8 +101,8 @@ def execute(
             console.say(f"The run ended early, because {describe_patience(plan.settings)}.")
         check_chain(root, console)
         alone = train_alone(result, console) if compare_alone else []
-        if result.sites:
-            save_site_tests(root, build_site_tests(result.state.height, result.sites, alone))
+        if result.site_tests:
+            save_site_tests(root, build_site_tests(result.state.height, result.site_tests, alone))
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
@@ -126,8 +126,8 @@ def print_settings(given: Given, root: Path | None, console: Console) -> None:
 
 def train_alone(result: RunResult, console: Console) -> list[Row]:
     """Return the results of each site alone, or warn that the data has no sites."""
-    if result.sites:
-        console.say(f"Training {show_count(len(result.sites), 'site')} alone ...")
+    if result.site_tests:
+        console.say(f"Training {show_count(len(result.site_tests), 'site')} alone ...")
     if not result.sites_alone:
         console.warn(
             "--compare-alone has no effect, because the data has no sites; use --partition-by, or a file each."
@@ -139,7 +139,10 @@ def list_warnings(result: RunResult) -> list[str]:
     """Return what to try if the run learnt nothing, and otherwise notices about its last rounds and its model."""
     reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
-        return [*list_sentences(result.list_notices(), Annotations(result.names)), *result.advice]
+        return [
+            *list_sentences(result.list_notices(), Annotations(result.names, sites=result.site_nodes)),
+            *result.advice,
+        ]
     return [
         "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
         "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
@@ -188,22 +191,17 @@ def print_end(
         print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
         if result.sites:
             print()
-            print_sites(result.sites, alone)
+            print_sites(result, alone)
 
 
-def print_sites(sites: Sequence[Row], alone: Sequence[Row]) -> None:
-    """Print each site's results on its own test examples. Of many sites, print those with the highest loss."""
-    shown = sites if len(sites) <= _MAX_SITES else sorted(sites, key=lambda site: -site["loss"])[:_MAX_SITES]
-    metrics = [name for name in sites[0] if name not in ("site", "examples")]
-    own = {site["site"]: site | {"site": f"{site['site']} alone"} for site in alone}
-    rows = (
-        (row["site"], str(row["examples"]), *(show_share(replace_infinite(row[name])) for name in metrics))
-        for site in shown
-        for row in filter(None, (site, own.get(site["site"])))
-    )
-    print_table(("site", "test examples", *metrics), rows)
-    if len(shown) < len(sites):
-        print(f"... and {len(sites) - len(shown)} sites with a lower loss; --json shows all")
+def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
+    """Print the table of sites. Of many sites, print those that stand out or have the highest test loss."""
+    ranked = sorted(result.sites, key=lambda site: (not site.get("finding"), -site["loss"]))
+    hidden = {name for site in ranked[_MAX_SITES:] for name in (site["site"], f"{site['site']} alone")}
+    titles, rows = list_cells(result.site_table, build_site_tests(result.state.height, result.site_tests, alone))
+    print_table(titles, (row for row in rows if row[0] not in hidden))
+    if hidden:
+        print(f"... and {len(ranked) - _MAX_SITES} more sites; --json shows all")
 
 
 def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:

@@ -1,7 +1,7 @@
 """The options that set the parameters of a run or chain, and those for own data without code.
 
-The former come from the declarations that :mod:`flobc.config.parameters` collects. ``--data`` is short for three
-parameters: the task, the data directory and the partition.
+The former come from the declarations that :mod:`flobc.config.parameters` collects. ``--data`` is short for several
+parameters: the task, the data directory and the partitions.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
 from flobc.config.value_types import accept_plain, choice, expand_path, path, text
 from flobc.data.loader import TABLES, DataOptions, count_groups
+from flobc.data.partitioning import BY_SITE
 from flobc.data.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
 from flobc.errors import UsageError
 from flobc.tasks import shipped_names
@@ -128,13 +129,14 @@ own_data_options = bundle(
 """Gives a command ``own: OwnData``."""
 
 
-def add_own_data(given: Given, own: OwnData, what: str | None = None) -> Given:
+def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_study: bool = False) -> Given:
     """Return ``given`` with the parameters that ``--data`` stands for.
 
     Args:
         given: The parameters that the user gave as options.
         own: The values of ``--data`` and its companions.
         what: A task or a path of data that the user gave without an option.
+        as_study: Whether each group also gets its own validator, unless the user divides the data otherwise.
 
     **Raises** UsageError if options contradict each other; DataError if the data cannot be read.
     """
@@ -171,6 +173,9 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None) -> Given:
         implied["partition"] = "groups"
         if groups <= _MAX_TRAINERS:
             implied["trainers"] = groups
+            is_by_site = all(given.get(name, value) == value for name, value in implied.items())
+            if as_study and groups > 1 and is_by_site and "validators" not in given:
+                implied["validator_partition"] = BY_SITE
     return {**implied, **given, "task": str(task), "data_dir": data.parent}
 
 

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from flobc.analysis.problem_notices import list_site_warnings
+from flobc.cli.model_report import describe_site_table
 from flobc.cli.output import show_text
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
@@ -67,6 +69,7 @@ def describe_review(review: Review) -> dict[str, Any]:
     genesis = proposal.genesis
     return {
         **review.view.model_dump(mode="json"),
+        "site_table": describe_site_table(review.view.site_table),
         "purpose": proposal.purpose,
         "min_sites": proposal.min_sites,
         "min_validators": proposal.min_validators,
@@ -115,7 +118,8 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
     if progress is not None and progress.explorer and not view.files:
         yield "explorer", f"http://{progress.explorer}, on the site's machine"
     for problem in () if progress is None else (*filter(None, [progress.failure]), *progress.problems):
-        yield "problem", problem
+        if problem not in list_site_warnings(view.site_table):  # these follow the table
+            yield "problem", problem
     if view.files:
         yield "result", f"the site has the model; get it with: flobc study export {view.name} --out DIR"
 

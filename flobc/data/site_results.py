@@ -13,7 +13,7 @@ from flobc.data.partitioning import list_members
 from flobc.errors import UsageError
 from flobc.task_api.calls import measure
 from flobc.task_api.capabilities import SegmentingTask, StatefulTask, has_capability
-from flobc.task_api.task import Examples, Splits, Task, TrainSettings, Vector
+from flobc.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
 """A site alone trains so many times per round. The default server optimiser makes a chain's steps 2.8 times as long."""
@@ -21,10 +21,21 @@ _SHOWN_MASKS = 6
 """So many rows of pictures fill a page."""
 
 
+class RepeatedExamples(Examples):
+    """A test set with one array of features, in which equal rows are copies of one example. Tables count it once."""
+
+
+def _count(test: Examples, rows: Indices) -> int:
+    return len(np.unique(np.asarray(test.features)[rows], axis=0) if isinstance(test, RepeatedExamples) else rows)
+
+
 def measure_all(task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None) -> list[dict[str, Any]]:
     """Return a row with the site ``all`` for the whole test set, and then those of :func:`measure_sites`."""
     whole = measure(task, vector, test)
-    return [{"site": "all", "examples": len(test), **whole}, *measure_sites(task, vector, test, sites, whole)]
+    return [
+        {"site": "all", "examples": _count(test, np.arange(len(test))), **whole},
+        *measure_sites(task, vector, test, sites, whole),
+    ]
 
 
 def measure_sites(
@@ -39,7 +50,7 @@ def measure_sites(
     names, members = np.unique(sites, return_inverse=True)
     undefined = dict.fromkeys(metrics, math.nan)
     return [
-        {"site": name, "examples": len(rows), **_measure_site(task, vector, test[rows], undefined)}
+        {"site": name, "examples": _count(test, rows), **_measure_site(task, vector, test[rows], undefined)}
         for name, rows in zip(names.tolist(), list_members(members), strict=True)
     ]
 
@@ -78,9 +89,10 @@ def measure_alone(
     for site in np.intersect1d(splits.groups, splits.test_groups).tolist():
         train = splits.train[np.flatnonzero(splits.groups == site)]
         validation = splits.validation[np.flatnonzero(splits.validation_groups == site)]
-        test = splits.test[np.flatnonzero(splits.test_groups == site)]
+        tested = np.flatnonzero(splits.test_groups == site)
         vector = train_alone(task, first, train, validation, rounds)
-        rows.append({"site": site, "examples": len(test), **_measure_site(task, vector, test, undefined)})
+        values = _measure_site(task, vector, splits.test[tested], undefined)
+        rows.append({"site": site, "examples": _count(splits.test, tested), **values})
     return rows
 
 

@@ -6,14 +6,17 @@ import dataclasses
 import math
 import statistics
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.problem_notices import NoticeWatch
 from flobc.attacks.poisoning import Backdoor
 from flobc.attacks.registry import build_attacks
+from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
@@ -24,6 +27,8 @@ from flobc.errors import FlobcError, UsageError
 from flobc.experiments.privacy_attacks.evaluation import attack_chain
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
+from flobc.preparation.run_sites import list_sites
+from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Seal, decode_record
 from flobc.protocol.quorum import get_quorum
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
@@ -227,6 +232,9 @@ MEASURES: dict[str, Measure] = {
         "%",
         lambda trial, _: _PERCENT * float(trial.record["status"] != "finished"),
     ),
+    "warned": Measure("runs that end with a notice", "%", _of_record("warned", _PERCENT)),
+    "mistake_found": Measure("runs in which the mistaken site stands out", "%", _of_record("mistake_found", _PERCENT)),
+    "healthy_named": Measure("runs in which a healthy site stands out", "%", _of_record("healthy_named", _PERCENT)),
     "forks": Measure("heights with two certificates", "", _of_record("forks")),
     "evidence": Measure("keys convicted", "", _of_record("evidence")),
     "found": Measure("private data found", "%", _of_leakage("found")),
@@ -308,6 +316,7 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
         results = build_results(simulation, simulated, shards)
         is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
         vector = stores.models.get(simulated.state.head.header.model)
+        attackers = {prepared.trainers[index].public_key for index in simulated.attacks}
         traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
         return {
             **_describe(results, recorder),
@@ -319,7 +328,28 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
             "worst_site": None if vector is None else find_worst_site(simulation, shards.measure_sites(task, vector)),
             "forks": count_forks(stores),
             "evidence": len(simulated.state.core.convicted),
+            **measure_notices(simulated.state, stores, list_sites(prepared, shards), task, attackers),
         }
+
+
+def measure_notices(
+    state: ChainState, stores: Stores, sites: Sequence[SiteNodes], task: Task, attackers: set[bytes]
+) -> Record:
+    """Return whether a chain ends with a notice, and who stands out: in a notice, or in the table of sites.
+
+    A task that simulates a mistake names the site in ``mistaken_site``. All others that do not attack are healthy.
+    """
+    watch = NoticeWatch(state.genesis.params, filter(None, map(stores.blocks.get, range(1, state.height + 1))), sites)
+    notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
+    named = {key for notice in notices for key in notice.parties}
+    if (table := watch.build_table()) is not None:
+        named |= {bytes.fromhex(row.trainer) for row in table.rows if row.finding}
+    mistaken = {site.trainer for site in sites if site.name == getattr(task, "mistaken_site", None)}
+    return {
+        "warned": bool(notices),
+        "mistake_found": mistaken <= named if mistaken else None,
+        "healthy_named": bool(named - mistaken - attackers),
+    }
 
 
 def _describe(results: Results, recorder: TrustRecorder) -> Record:

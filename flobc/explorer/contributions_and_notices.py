@@ -1,11 +1,17 @@
-"""What the explorer derives from valid blocks: the contribution statement, and the notices."""
+"""What the explorer derives from valid blocks: the contribution statement, the table of sites, and the notices."""
 
 from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Sequence
 
 import numpy as np
 
 from flobc.analysis.contribution import Account, ContributionTotals, Statement
-from flobc.analysis.problem_notices import WINDOW, Notice, decode_symptoms, find_notices
+from flobc.analysis.problem_notices import Notice, decode_symptoms, find_notices
+from flobc.analysis.site_table import WINDOW, BlockFigures, SiteTable, SiteTotals
+from flobc.chain.offchain_metadata import SiteNodes
 from flobc.explorer.sqlite_index import Index
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
@@ -14,10 +20,36 @@ MAX_ACCOUNTS = 100_000
 """A page sums about this many updates at most, so that its cost does not grow with the chain."""
 
 
-def read_notices(params: ChainParams, index: Index) -> list[Notice]:
+class IndexedSites:
+    """Sums an index's blocks for the table of sites. It reads each block once, so pages stay cheap on a long chain."""
+
+    def __init__(self, index: Index, sites: Sequence[SiteNodes]) -> None:
+        self._index = index
+        self._sites = sites
+        self._lock = threading.Lock()
+        self._totals = SiteTotals()
+        self._beginnings = index.beginnings
+
+    def read_table(self, params: ChainParams) -> SiteTable | None:
+        """Return the table after the newest valid block, or None. This is safe to call from any thread."""
+        if not self._sites:
+            return None
+        with self._lock:
+            if self._beginnings != self._index.beginnings:
+                self._beginnings = self._index.beginnings
+                self._totals = SiteTotals()
+            rows = self._index.select("SELECT figures FROM signs WHERE height > ? ORDER BY height", self._totals.height)
+            for row in rows:
+                self._totals.add(BlockFigures(**json.loads(row["figures"])))
+            return self._totals.build_table(params, self._sites)
+
+
+def read_notices(index: Index, table: SiteTable | None) -> list[Notice]:
     """Return the notices that hold after the newest indexed block."""
     rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - WINDOW)
-    return find_notices(params, [decode_symptoms(row["found"]) for row in rows])
+    first = index.select_one("SELECT found FROM signs WHERE height = 1")
+    first_loss = None if first is None else decode_symptoms(first["found"]).loss
+    return find_notices([decode_symptoms(row["found"]) for row in rows], first_loss, table)
 
 
 def count_summable(index: Index, last: int) -> int:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import json
 import logging
 import os
 import shutil
@@ -24,6 +25,7 @@ from typing import IO, Any
 
 from flobc.analysis.contribution import estimate_block
 from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
+from flobc.analysis.site_table import read_block_figures
 from flobc.chain import summary
 from flobc.chain.summary import explain_outcome
 from flobc.errors import UsageError
@@ -40,7 +42,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 5
+FORMAT = 6
 """Increase this with every change of the tables or of their content."""
 _MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -176,14 +178,14 @@ CREATE TABLE outcomes (
 CREATE TABLE works (
   validator BLOB PRIMARY KEY, blocks INTEGER, votes INTEGER, sealed INTEGER, voted INTEGER, distance REAL,
   elapsed_ms REAL) WITHOUT ROWID;
-CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT);
+CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT, figures TEXT);
 CREATE TABLE accounts (
   height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER,
   configured_at INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
 """The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
 
-The tables ``signs`` (for notices) and ``accounts`` (for contributions) have rows only for valid blocks.
+The tables ``signs`` (for notices and sites) and ``accounts`` (for contributions) have rows only for valid blocks.
 """
 _TABLES = ("blocks", "updates", "trust", "work", "outcomes", "works", "signs", "accounts")
 CACHE_KIB = 8 * 1024
@@ -406,7 +408,8 @@ class Index:
         if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
             return
         params = (entry.configuration or self._first).params
-        self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(params, entry.block)))])
+        figures = json.dumps(vars(read_block_figures(entry.block)))
+        self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(params, entry.block)), figures)])
         if params.scoring.mode == "joint":
             rows = [
                 (

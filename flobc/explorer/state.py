@@ -15,11 +15,13 @@ from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import Advice, Notice, list_advice
+from flobc.analysis.site_table import describe_cells, list_cells
+from flobc.analysis.site_tests import SiteTests
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
 from flobc.errors import FlobcError, VerificationError
-from flobc.explorer.contributions_and_notices import read_notices
+from flobc.explorer.contributions_and_notices import IndexedSites, read_notices
 from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
 from flobc.explorer.queries import Queries
 from flobc.explorer.sqlite_index import Index, Row
@@ -165,6 +167,7 @@ class Explorer:
         """The curves of training, with title and unit."""
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
+        self._sites = IndexedSites(self.index, annotations.sites)
         self.follower = Indexer(reader, self.index)
         self._client = reader.light_client
         self.verification = Verification(reader, meter)
@@ -285,7 +288,7 @@ class Explorer:
         return [*metric, *others, loss]
 
     def _read_notices(self) -> list[Notice]:
-        notices = read_notices(self.configuration.params, self.index)
+        notices = read_notices(self.index, self._sites.read_table(self.configuration.params))
         if (core := self.follower.core) is not None:
             notices += compute_attendance(self.configuration.params, core).list_notices()
         return notices
@@ -297,8 +300,16 @@ class Explorer:
 
     def find_small_shares(self) -> set[bytes]:
         """Return the trainers whose updates are used, but keep getting far less weight than their examples would."""
-        notices = read_notices(self.configuration.params, self.index)
-        return {key for item in notices if item.kind == "small_share" for key in item.parties}
+        wanted = (
+            item for item in self._read_notices() if item.kind == "small_share" or item.cause == "misfit_and_lost_share"
+        )
+        return {key for item in wanted for key in item.parties}
+
+    def describe_sites(self, tests: SiteTests | None = None) -> dict[str, Any]:
+        """Return the values for the table of sites, with a run's test results."""
+        table = self._sites.read_table(self.configuration.params)
+        titles, rows = list_cells(table, tests)
+        return {"titles": titles, "rows": rows, "meaning": describe_cells(table, tests)}
 
     def describe_health(self) -> dict[str, Any]:
         """Return the values for the page about health, and for its summary on the overview."""
@@ -321,6 +332,7 @@ class Explorer:
             "trainers": len(trainers),
             "updates": self.queries.list_latest_updates(LATEST),
             "members": self._list_members(),
+            "sites": self.describe_sites(),
             "rate": self.queries.measure_rate(),
             "headline": self._find_headline(health["blocks"]),
             "learning_charts": self.draw_learning(TALL_HEIGHT),

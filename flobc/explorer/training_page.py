@@ -68,7 +68,7 @@ class TrainingPages:
             ),
         }
         step = self._explorer.queries.step
-        sites = load_site_tests(self._explorer.annotations.run)
+        sites = self._explorer.describe_sites(load_site_tests(self._explorer.annotations.run))
         return HTMLResponse(self._explorer.render("training.html", step=step, sites=sites, **charts))
 
     async def compare(self, request: Request) -> Response:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flobc.analysis.absences import read_attendance
 from flobc.analysis.contribution import build_card_section
-from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import Annotations, StudySummary
+from flobc.analysis.problem_notices import list_site_warnings
+from flobc.analysis.site_table import SiteTable, describe_cells, list_cells, read_site_table
+from flobc.chain.offchain_metadata import Annotations, SiteNodes, StudySummary
 from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_figures
@@ -21,7 +21,7 @@ from flobc.errors import FlobcError
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.params import PICO
 from flobc.studies.chain_study import read_annotations
-from flobc.text.formatting import build_table, show_count
+from flobc.text.formatting import build_table
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
@@ -31,11 +31,16 @@ _RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimiz
 
 
 def build_card(
-    reader: ChainReader, manifest: Mapping[str, Any], results: Sequence[Mapping[str, Any]] | str, begun: str
+    reader: ChainReader,
+    manifest: Mapping[str, Any],
+    results: Sequence[Mapping[str, Any]] | str,
+    begun: str,
+    sites: Sequence[SiteNodes],
 ) -> str:
     """Return the card in Markdown. ``begun`` is the card that the model's library has written, or empty.
 
-    ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none.
+    ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none. ``sites`` are
+    those of a run; a study names its own.
     **Raises** like ``build_card_section``.
     """
     annotations = read_annotations(reader)
@@ -49,7 +54,8 @@ def build_card(
     sections = (
         begun[:start],
         opening,
-        "" if annotations.study is None else _describe_study(reader, manifest["height"], annotations.study),
+        "" if annotations.study is None else _describe_study(annotations.study),
+        _describe_sites(read_site_table(reader, annotations.sites or sites, manifest["height"])),
         begun[start:],
         _describe_outputs(manifest.get("encoding", {})),
         _describe_results(results, manifest["task"]),
@@ -62,34 +68,25 @@ def build_card(
     return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
 
 
-def _describe_study(reader: ChainReader, height: int, study: StudySummary) -> str:
+def _describe_study(study: StudySummary) -> str:
     purpose = _MARKUP.sub(r"\\\g<0>", study.purpose)
-    blocks, trained, used = _count_rounds(reader, height)
-    rows = [(item.name, item.roles, str(trained[item.trainer]), str(used[item.trainer])) for item in study.members]
+    members = ", ".join(f"{item.name} ({item.roles})" for item in study.members)
     paragraphs = [
         "## Study",
         f"This model is from the study {study.name} of the federation {study.federation}. The site {study.proposer} "
         f"proposed it for this purpose: {purpose}",
-        f"These sites consented to its code and settings, each with its data set {study.dataset}. The table counts the "
-        f"{show_count(blocks, 'round')} whose blocks are in this folder.",
-        "\n".join(build_table(("site", "roles", "rounds trained", "rounds used"), rows)),
+        f"These sites consented to its code and settings, each with its data set {study.dataset}: {members}.",
         f"Invited, but not taking part: {', '.join(study.not_taking_part)}." if study.not_taking_part else "",
         "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`.",
     ]
     return "\n\n".join(filter(None, paragraphs))
 
 
-def _count_rounds(reader: ChainReader, height: int) -> tuple[int, Counter[bytes], Counter[bytes]]:
-    """Return how many blocks lead up to ``height`` without a gap, and how often each trainer trained and was used."""
-    trained: Counter[bytes] = Counter()
-    used: Counter[bytes] = Counter()
-    number = height
-    while number >= reader.first and (block := reader.block(number)) is not None:
-        decisions = require_certified(reader.light_client, block, number).body.decisions
-        trained.update({item.trainer for item in decisions})
-        used.update({item.trainer for item in decisions if item.is_aggregated and not item.is_left_out})
-        number -= 1
-    return height - number, trained, used
+def _describe_sites(table: SiteTable | None) -> str:
+    if table is None:
+        return ""
+    cells = "\n".join(build_table(*list_cells(table)))
+    return "\n\n".join(["## Sites", describe_cells(table), cells, *list_site_warnings(table)])
 
 
 def _describe_outputs(encoding: Mapping[str, Any]) -> str:

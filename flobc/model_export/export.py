@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import require_free, writing
 from flobc.chain.model_replay import ModelReplay, load_model
+from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.data.party_files import new_directory, require_new
 from flobc.data.site_results import measure_all
@@ -116,6 +117,7 @@ def export_folder(
     *,
     key: Path | None = None,
     splits: Splits | str = NO_TEST_SET,
+    sites: Sequence[SiteNodes] = (),
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
 
@@ -123,7 +125,7 @@ def export_folder(
     ``model.safetensors``. It also contains the genesis, the blocks, and ``flobc.vector`` and ``flobc.json``, the vector
     and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``splits``, it
     also has the results on their test set; a text in their place says why there are none. After an error, there is no
-    incomplete folder.
+    incomplete folder. The card has the table of a run's ``sites``, or of a study's.
 
     With ``key``, the folder is signed (:mod:`flobc.model_export.signature`). If the reader has a study's
     proof, the folder also proves who consented.
@@ -147,7 +149,7 @@ def export_folder(
         results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
         if task is not None and isinstance(splits, Splits):
             results = measure_all(task, model, splits.test, splits.test_groups)
-        write_atomically(card, [build_card(reader, manifest, results, begun).encode()])
+        write_atomically(card, [build_card(reader, manifest, results, begun, sites).encode()])
         write_atomically(partial / GENESIS, [encode(reader.genesis)])
         write_atomically(partial / VECTOR, [encode_model(model)])
         write_blocks(reader, manifest["height"], partial / BLOCKS)

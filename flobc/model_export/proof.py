@@ -16,7 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.stores import decode_model
+from flobc.analysis.site_table import SiteTable, SiteTotals, read_block_figures
 from flobc.chain.block_checks import require_body, require_certified
+from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import load_genesis_file, require_usable
@@ -31,9 +33,10 @@ from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfiguratio
 from flobc.protocol.certificates import extend, require_quorum
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
+from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Seal
 from flobc.protocol.quorum import get_quorum
-from flobc.studies.chain_study import read_study, validate_height, validate_trainers
+from flobc.studies.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.studies.proof import StartedStudy, validate_configuration
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Vector, compute_tensor_digest
@@ -53,13 +56,13 @@ class History:
     Attributes:
         heights: The heights of the blocks. They end with the model's.
         trained: For each trainer, the number of these blocks with an update of it.
-        used: For each trainer, the number of these blocks in which its update entered the model.
+        totals: Their sums for the table of sites.
         epsilon: The greatest epsilon of a trainer's updates up to the model. None without noise, or if it is unknown.
     """
 
     heights: range
     trained: Mapping[bytes, int]
-    used: Mapping[bytes, int]
+    totals: SiteTotals
     epsilon: float | None
 
 
@@ -74,6 +77,14 @@ class ModelReport:
     history: History
     uncertified: tuple[str, ...]
     study: StartedStudy | None
+
+    @property
+    def site_table(self) -> SiteTable | None:
+        """The table of the study's sites, or else of the trainers. It is None if the folder has no blocks."""
+        trainers = [SiteNodes(f"trainer {short_id(key)}", key, None) for key in self.history.trained]
+        sites = trainers if self.study is None else build_annotations(self.study).sites
+        changed = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
+        return self.history.totals.build_table((changed or self.genesis).params, sites)
 
 
 def write_blocks(reader: ChainReader, height: int, path: Path) -> None:
@@ -249,7 +260,7 @@ def _read_blocks(folder: Path) -> Iterator[Block]:
 
 def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, known: Reconfigurations) -> History:
     trained = Counter(dict.fromkeys(genesis.trainers, 0))
-    used: Counter[bytes] = Counter()
+    totals = SiteTotals()
     updates = 0
     heights = range(0)
     last = None
@@ -261,14 +272,14 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
         last = block.header
         heights = range(heights.start or block.height, block.height + 1)
         trained.update({item.trainer for item in block.body.decisions})
-        used.update({item.trainer for item in block.body.decisions if item.is_aggregated and not item.is_left_out})
+        totals.add(read_block_figures(block))
         updates = max([updates, *(header.updates for header in block.body.headers)])
     if last is not None and (head is None or last != head.header):
         raise DataError(f"{BLOCKS} does not end with the model's block")
     # An update states how many came before it, so deleted blocks matter only for trainers without a later update.
     has_everyone = genesis.params.admission.mode == "allowlist" and not known and all(trained.values())
     is_known = head is None or 1 in heights or has_everyone
-    return History(heights, trained, used, get_epsilon(genesis.params.privacy, updates) if is_known else None)
+    return History(heights, trained, totals, get_epsilon(genesis.params.privacy, updates) if is_known else None)
 
 
 def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Reconfigurations) -> dict[str, Any]:

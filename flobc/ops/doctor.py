@@ -32,7 +32,8 @@ from flobc.adapters.kafka import (
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
-from flobc.analysis.problem_notices import WINDOW, Notice, list_sentences, read_notices
+from flobc.analysis.problem_notices import Notice, list_sentences, read_notices
+from flobc.analysis.site_table import WINDOW
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, find_annotations
@@ -56,7 +57,7 @@ from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measu
 from flobc.runtime.event_loop import UPDATE_PARTITIONS
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
-from flobc.studies.chain_study import build_annotations, read_study
+from flobc.studies.chain_study import build_annotations, read_annotations, read_study
 from flobc.version import __version__
 
 _TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
@@ -444,7 +445,9 @@ def check_participation(
                 )
             yield from compare_members(state, client, annotations)
             yield from check_plans(state)
-            notices = read_notices(build_light_client(genesis, client), client.get_block, state.height)
+            notices = read_notices(
+                build_light_client(genesis, client), client.get_block, state.height, annotations.sites
+            )
             notices += compute_attendance(state.params, state.core).list_notices()
             yield from check_notices(notices, state.height, annotations)
         except FlobcError as error:
@@ -478,12 +481,13 @@ def check_run(root: Path) -> Iterator[CheckResult]:
     """Yield the notices of the run in a directory."""
     try:
         with closing(open_chain(root)) as reader:
-            notices = read_notices(reader.light_client, reader.block, reader.height)
+            annotations = read_annotations(reader, root)
+            notices = read_notices(reader.light_client, reader.block, reader.height, annotations.sites)
             try:
                 notices += read_attendance(reader, reader.height).list_notices()
             except UsageError as error:  # the log needs a plug-in rule that is not allowed here
                 yield CheckResult("warning", "learning", f"Absent trainers are not shown: {error}")
-            yield from check_notices(notices, reader.height, find_annotations(root))
+            yield from check_notices(notices, reader.height, annotations)
     except FlobcError as error:
         yield CheckResult("problem", "learning", str(error))
 

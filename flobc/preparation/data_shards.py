@@ -270,9 +270,10 @@ def _deal_by_site(splits: Splits, trainers: LazyShards, seed: int) -> LazyShards
     rows = assign_in_proportion(validated, [trained[own] for own in trainers.rows], seed)
     for site, own in enumerate(rows):
         if not len(own):
+            groups = f" ({', '.join(trainers.groups[site])})" if trainers.groups else ""
             raise UsageError(
-                f"With --validator-partition {BY_SITE}, no validation example is left for the site of trainer {site}; "
-                "use fewer trainers, a more even --partition, or more validation data."
+                f"Each site validates on its own data, but no validation example is left for the site of trainer {site}"
+                f"{groups}; give it more data, or use separate validators with --validator-partition iid."
             )
     return LazyShards(splits.validation, scheme, rows, splits.validation_groups)
 

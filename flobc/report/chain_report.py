@@ -15,6 +15,7 @@ from flobc.analysis import contribution
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.analysis.sample_masks import SampleMasks, load_masks
+from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests, load_site_tests
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_spent import compute_spending
@@ -78,6 +79,7 @@ class ChainSummary:
     virtual_ms: dict[int, int]
     sites: SiteTests | None = None
     masks: SampleMasks | None = None
+    site_table: SiteTable | None = None
 
     def get_name(self, key: bytes) -> str:
         """Return a trainer's name, or else the beginning of its key."""
@@ -103,10 +105,10 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     trust: list[dict[bytes, float]] = []
     totals = TrainerTotals()
     outcomes: Counter[str] = Counter()
-    watch = NoticeWatch(state.params)
     tally = contribution.ContributionTotals(genesis)
     start = state.height
     annotations = read_annotations(reader, path)
+    watch = NoticeWatch(state.params, sites=annotations.sites)
     log_bytes = 0
     for step in fold_log(state, reader.records()):
         log_bytes += len(step.record)
@@ -146,6 +148,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         epsilons=compute_spending(state),
         virtual_ms=_load_virtual_times(path),
         sites=load_site_tests(annotations.run),
+        site_table=watch.build_table(),
         masks=load_masks(annotations.run),
     )
 
@@ -232,6 +235,7 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "blocks": blocks,
         "trainers": [row | {"trust": curve} for row, curve in zip(trainers, curves, strict=True)],
         "sites": summary.sites and asdict(summary.sites),
+        "site_table": summary.site_table and asdict(summary.site_table),
         "outcomes": summary.outcomes,
         "notices": summary.notices,
         "statement": None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement),
@@ -319,11 +323,10 @@ def _draw_sites(sites: SiteTests | None, output: Path) -> Iterator[tuple[str, st
     yield title, "sites"
 
 
-def _build_sites(sites: SiteTests | None) -> list[str]:
-    if sites is None:
+def _build_sites(table: SiteTable | None, tests: SiteTests | None) -> list[str]:
+    if table is None and tests is None:
         return []
-    meaning = f"The model of block {sites.height} on each site's own test examples. The chain does not certify this."
-    return ["## Sites", "", meaning, "", *build_table(sites.titles, sites.list_cells()), ""]
+    return ["## Sites", "", describe_cells(table, tests), "", *build_table(*list_cells(table, tests)), ""]
 
 
 def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
@@ -362,7 +365,7 @@ def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], comm
     lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
     if summary.notices:
         lines += ["## Notices", "", *(f"- {sentence}" for sentence in summary.notices), ""]
-    lines += [*_build_sites(summary.sites), *_build_outcomes(summary), *_build_rounds(summary)]
+    lines += [*_build_sites(summary.site_table, summary.sites), *_build_outcomes(summary), *_build_rounds(summary)]
     lines += ["## Trainers", "", *_describe_trainers(summary), ""]
     lines += ["## Contributions", "", *_describe_contributions(summary), ""]
     for title, name in pictures:

@@ -7,7 +7,6 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 
 from flobc.analysis.absences import CAUSES, compute_attendance
 from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
@@ -295,7 +294,7 @@ class ChainMetrics:
         self._names: dict[bytes, str] = {}
         self._described: tuple[int, int] | None = None
         self._standing = TrustGauges(meter, self._names, annotations)
-        self._watch = NoticeWatch(state.params)
+        self._watch = NoticeWatch(state.params, sites=annotations.sites)
         self._told: set[Kind] = set()
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._passed_s: float | None = None
@@ -428,12 +427,9 @@ class ChainMetrics:
         count_notices(self._meter, notices)
         if not self.live:
             return
-        general = {notice.kind: notice for notice in notices if notice.kind in ("backstop", "validators_differ")}
+        general = {notice.kind: notice for notice in notices if not notice.parties}
         for kind in sorted(general.keys() - self._told):
-            names = {key: f"validator {name}" for key, name in self._names.items() if name != OTHER}
-            logger.warning(
-                "%s", general[kind].describe(replace(self._annotations, names={**self._annotations.names, **names}))
-            )
+            logger.warning("%s", general[kind].describe(self._annotations))
         self._told = set(general)
 
     def _count(self, block: Block) -> None:

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from flobc.analysis.problem_notices import WINDOW, Notice, NoticeWatch
+from flobc.analysis.problem_notices import Notice, NoticeWatch
+from flobc.analysis.site_table import WINDOW
 from flobc.chain.invitations import find_health_issue
 from flobc.chain.offchain_metadata import Annotations
 from flobc.errors import FlobcError
@@ -289,7 +290,7 @@ class ShareReview:
         scheduler: Scheduler,
         meter: Meter,
     ) -> None:
-        self._watch = NoticeWatch(client.genesis.params)
+        self._watch = NoticeWatch(client.genesis.params, sites=annotations.sites)
         self._client = client
         self._annotations = annotations
         self._names = annotations.names

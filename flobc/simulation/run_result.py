@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cached_property, partial
@@ -13,8 +14,9 @@ import numpy.typing as npt
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import describe_contribution, describe_range, read_statement
-from flobc.analysis.problem_notices import WINDOW, Notice, NoticeWatch, describe_notice
-from flobc.chain.offchain_metadata import Annotations
+from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice
+from flobc.analysis.site_table import SiteTable
+from flobc.chain.offchain_metadata import Annotations, SiteNodes
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import TestReport
@@ -76,6 +78,7 @@ class RunResult:
         splits: The whole data set, or None if the task divides its data itself.
         probes: Validation examples without and with each of the task's triggers.
         best: The certified headers that name the best model, or None if the validators measured none.
+        site_nodes: The name and the keys of each site, if the trainers are sites.
     """
 
     state: ChainState
@@ -91,6 +94,7 @@ class RunResult:
     splits: Splits | None = None
     probes: Sequence[Probe] = ()
     best: BestModel | None = None
+    site_nodes: tuple[SiteNodes, ...] = ()
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -193,18 +197,44 @@ class RunResult:
     def notices(self) -> list[Row]:
         """What kept happening in the last rounds: rows with ``kind``, ``cause``, ``keys`` and ``message``.
 
-        They name trainers that are left out or absent, a backstop that acts repeatedly, and validators that differ
+        They name trainers that are left out or absent, sites whose data stands out, and a backstop without progress
         (`flobc docs notices`).
         """
-        return [describe_notice(notice, Annotations(self.names)) for notice in self.list_notices()]
+        return [
+            describe_notice(notice, Annotations(self.names, sites=self.site_nodes)) for notice in self.list_notices()
+        ]
 
     def list_notices(self) -> list[Notice]:
         """Return ``notices`` as objects."""
         absent = compute_attendance(self.state.params, self.state.core).list_notices()
-        return NoticeWatch(self.state.params, self.blocks[-WINDOW:]).list_notices() + absent
+        return self._watch.list_notices() + absent
+
+    @cached_property
+    def _watch(self) -> NoticeWatch:
+        return NoticeWatch(self.state.genesis.params, self.blocks, self.site_nodes)
+
+    @property
+    def site_table(self) -> SiteTable | None:
+        """The part of ``sites`` that the blocks certify, as an object; None if the trainers are no sites."""
+        return self._watch.build_table()
 
     @cached_property
     def sites(self) -> list[Row]:
+        """One row per site: its ``site_tests``, and what the blocks say about it (`flobc docs site-table`).
+
+        If the trainers are sites, rows have ``size``, ``is_size_agreed``, ``share``, ``size_share``,
+        ``validation_loss``, ``is_known_to_differ``, ``finding`` and the key ``trainer``. A site without test examples
+        has 0 ``examples``, and NaN as its loss and metrics.
+        """
+        rows = {row["site"]: row for row in self.site_tests}
+        untested = {"examples": 0, **dict.fromkeys(self.tests[max(self.tests)].values, math.nan)}
+        table = self.site_table
+        for row in () if table is None else table.rows:
+            rows[row.site] = rows.get(row.site, {"site": row.site, **untested}) | asdict(row)
+        return [rows[site] for site in sorted(rows)]
+
+    @cached_property
+    def site_tests(self) -> list[Row]:
         """The last model's results on each site's test examples: rows with ``site``, ``examples``, loss and metrics.
 
         A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
@@ -215,7 +245,7 @@ class RunResult:
 
     @cached_property
     def sites_alone(self) -> list[Row]:
-        """The same rows as ``sites``, for the model that each site gets if it trains alone.
+        """The same rows as ``site_tests``, for the model that each site gets if it trains alone.
 
         Each site starts from the chain's first model, trains three times as long as in the run, and keeps the model
         with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it

@@ -16,6 +16,7 @@ from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.attacks.registry import build_attacks
+from flobc.chain.offchain_metadata import SiteNodes, save_sites
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.run_directory import (
     SCENARIO,
@@ -32,6 +33,7 @@ from flobc.chain.run_directory import (
     record_machine,
     save_settings,
     validate_no_simulation,
+    validate_room,
 )
 from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings
@@ -41,6 +43,7 @@ from flobc.frameworks.pytorch.device import set_device
 from flobc.preparation.data_shards import Shards, build_shards, find_source
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
 from flobc.preparation.resolve import describe_settings, end_at
+from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
@@ -142,8 +145,9 @@ def run_chain(
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
     is_serial = _needs_processes(task, shards)
+    sites = list_sites(prepared, shards)
     with (
-        open_stores(root, settings, prepared) as stores,
+        open_stores(root, settings, prepared, sites=sites) as stores,
         tracking(trackers, prepared) as results,
         open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
@@ -174,6 +178,7 @@ def run_chain(
             splits=shards.splits,
             probes=probes,
             best=simulation.best,
+            site_nodes=sites,
         )
 
 
@@ -270,7 +275,11 @@ def validate_same_run(root: Path, prepared: PreparedChain) -> None:
 
 @contextmanager
 def open_stores(
-    root: Path | None, settings: ResolvedSettings, prepared: PreparedChain, scenario: str | None = None
+    root: Path | None,
+    settings: ResolvedSettings,
+    prepared: PreparedChain,
+    scenario: str | None = None,
+    sites: Sequence[SiteNodes] = (),
 ) -> Iterator[Stores]:
     """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
 
@@ -290,6 +299,8 @@ def open_stores(
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
         if scenario is not None or not is_run_directory(root):
+            validate_room(root)
+            save_sites(root, sites)  # first, because an explorer reads them as soon as the run exists
             create_run_directory(root, settings, prepared.genesis)
         else:
             validate_same_run(root, prepared)

@@ -16,6 +16,7 @@ from flobc.numerics.thread_pool import available_cores
 from flobc.preparation.data_shards import Shards, build_shards
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.resolve import fit_to_model
+from flobc.preparation.run_sites import list_sites
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.parameter_fields import PPM
@@ -93,7 +94,8 @@ def run_simulation(
     get_monitored(prepared.genesis, simulation.settings.monitor)  # refuses before anything is written
     uses_processes = named and workers > 1 and gains_from_processes(simulation, task, shards)
     processes = open_processes(settings, task, workers if uses_processes else 1, is_named=named)
-    with open_stores(directory, settings, prepared, simulation.text) as stores, processes as computing:
+    sites = list_sites(prepared, shards)
+    with open_stores(directory, settings, prepared, simulation.text, sites) as stores, processes as computing:
         deps = EngineDeps(prepared, shards, stores, observer, workers, computing)
         simulated = FaultyEngine(simulation, deps)
         try:

@@ -9,6 +9,7 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict
 
+from flobc.analysis.site_table import SiteTable
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
 from flobc.site.study_folder import Progress
@@ -57,6 +58,7 @@ class StudyView(_Model):
         is_reviewed: Whether a steward of this site has approved the study's code.
         progress: What the study's supervisor reports, or why it failed.
         files: The paths of the results, below the study's folder in ``RESULTS``.
+        site_table: The table of sites, from the verified result or else from the supervisor.
     """
 
     digest: bytes
@@ -73,6 +75,7 @@ class StudyView(_Model):
     is_reviewed: bool = False
     progress: Progress | None = None
     files: tuple[str, ...] = ()
+    site_table: SiteTable | None = None
 
     def describe_stage(self) -> str:
         """Return the stage in a few words, with the round if this site knows it."""

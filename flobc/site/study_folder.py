@@ -26,6 +26,7 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, sync_directory
 from flobc.adapters.filesystem.key_files import encode_key
 from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import require_chain_id, verify_chain
 from flobc.data.party_files import new_directory
@@ -35,6 +36,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.runtime.credentials import KafkaAccess
 from flobc.site.directory import SiteSecrets
+from flobc.studies.chain_study import build_annotations
 from flobc.studies.consent import compute_trainer_budget, derive_node_seed
 from flobc.studies.documents import encode_document
 from flobc.studies.federation import FederationFile
@@ -49,7 +51,8 @@ MODEL = "model"
 CHAIN = "chain.flobc.zip"
 NODES = ("explorer", "trainer", "validator", "ledger", "redis")
 """The processes of a study, in the order in which they are stopped."""
-_MAX_PROGRESS_BYTES = 1 << 16
+_MAX_PROGRESS_BYTES = 1 << 18
+"""Enough for the table of the largest federation."""
 
 
 class Plan(BaseModel):
@@ -80,6 +83,7 @@ class Progress(BaseModel):
         explorer: The explorer's address.
         problems: Sentences about nodes that do not take part, here or at other sites.
         failure: Why the supervisor ends.
+        site_table: The table of sites, at a recent block.
     """
 
     height: int | None = None
@@ -87,6 +91,7 @@ class Progress(BaseModel):
     explorer: str | None = None
     problems: tuple[str, ...] = ()
     failure: str | None = None
+    site_table: SiteTable | None = None
 
 
 def get_node(work: Path, name: str) -> DetachedProcess:
@@ -199,6 +204,12 @@ class StudyFolder:
         removed = self.root.with_name(f".{self.root.name}")
         self.root.rename(removed)
         shutil.rmtree(removed, ignore_errors=True)
+
+
+def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
+    """Return the table of sites for the model that ``take_result`` has stored. **Raises** FlobcError."""
+    with closing(open_chain(folder / CHAIN)) as reader:
+        return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
 
 
 def _verify_result(study: StartedStudy, folder: Path) -> None:

@@ -84,7 +84,7 @@ def build_annotations(study: StartedStudy) -> Annotations:
         members=tuple(SiteNodes(name, item.trainer, item.validator) for name, item in sorted(study.consents.items())),
         not_taking_part=tuple(name for name in proposal.sites if name not in study.consents),
     )
-    return Annotations(study.names, rounds=proposal.rounds, study=summary)
+    return Annotations(study.names, rounds=proposal.rounds, study=summary, sites=summary.members)
 
 
 def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotations:

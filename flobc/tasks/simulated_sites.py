@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.data.partitioning import BY_SITE
+from flobc.data.site_results import RepeatedExamples
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.capabilities import Suggestions
@@ -39,7 +40,7 @@ _LABELS_ALPHA = 0.5
 _IMAGES = 7_500
 """So many training images give each site hundreds to thousands, as hospitals have."""
 _TESTS = 4_000
-"""A site with a tenth of these has a standard error of about 2 points. The digits are repeated to reach this number."""
+"""The digits are repeated to reach this number, so that each site is tested on most examples of its classes."""
 _UNIT_FACTOR = 10
 """As millimetres for centimetres."""
 _EARLIER_SHARE = 5
@@ -105,6 +106,12 @@ class SimulatedSites(TorchTask):
         self._data_set = data_set
         self._options = options
 
+    @property
+    def mistaken_site(self) -> str | None:
+        """The name of the site with the mistake, or None."""
+        options = self._options
+        return None if options.mistake == "none" else f"site-{options.mistaken_site % options.sites}"
+
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return a trainer and a validator for each site."""
         return Suggestions({"trainers": self._options.sites, "partition": "groups", "validator_partition": BY_SITE})
@@ -152,6 +159,7 @@ def _load_sites(data_set: str, options: SiteOptions, source: DataSource) -> Spli
         others = np.flatnonzero(owners[2] != mistaken)
         parts[2] = parts[2][others]
         owners[2] = owners[2][others]
+    parts[2] = RepeatedExamples(parts[2].features, parts[2].labels)
     names = np.array([f"site-{site}" for site in range(options.sites)])
     train, validation, test = (names[own] for own in owners)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)

@@ -174,20 +174,15 @@ NOTICES = Row(
     "Notices",
     Panel(
         "Trainers that are left out",
-        "Normally 0. These trainers had no share, or a small one, in half of their last rounds. Their logs say why.",
-        Query(chain_max(pick("flobc_notices", 'kind=~"left_out|small_share"'), "kind"), "{{kind}}"),
+        "Normally 0. These trainers keep getting little weight, or their site's data stands out. Their logs say why.",
+        Query(chain_max(pick("flobc_notices", 'kind=~"left_out|small_share|site_data"'), "kind"), "{{kind}}"),
         limit=Limit("TrainerLeftOut", 1),
     ),
     Panel(
         "Backstop",
         "Blocks with a shorter step or none, because a full step raised the loss. Rare until the model converges.",
         Query(chain_max(increase("flobc_backstops_total"), "level"), "{{level}}"),
-        Query(chain_max(pick("flobc_notices", 'kind="backstop"')), "1 if in half of the last rounds"),
-    ),
-    Panel(
-        "Validators differ",
-        "Normally 0. It is 1 if a validator's scores are often far from the median: it has other data, or it lies.",
-        Query(chain_max(pick("flobc_notices", 'kind="validators_differ"')), "differ"),
+        Query(chain_max(pick("flobc_notices", 'kind="backstop"')), "1 if repeated without progress"),
     ),
 )
 TRUST = Row(

@@ -144,7 +144,7 @@ LEARNING = (
     Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
     Metric(
         "flobc_notices",
-        "Notices about the last ten blocks: left_out, small_share, backstop, validators_differ or absent. A trainer's "
+        "Notices about the last ten blocks: left_out, small_share, backstop, site_data or absent. A trainer's "
         "service counts only those about its own trainers' updates.",
         ("kind",),
     ),

@@ -13,6 +13,7 @@ import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.best_model import describe_best, find_best
+from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
@@ -108,7 +109,9 @@ def export(
             manifest = export_model(reader, out, height, force=force, task=task)
         else:
             task, splits = load_task_and_data(reader.genesis, location.path, console, with_test=True)
-            manifest = export_folder(reader, out, height, task, key=sign, splits=splits)
+            manifest = export_folder(
+                reader, out, height, task, key=sign, splits=splits, sites=load_sites(location.path)
+            )
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)

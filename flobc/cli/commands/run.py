@@ -83,7 +83,7 @@ def run(
     from flobc.cli import run_execution  # noqa: PLC0415 - loads the whole library, which --help does not need
 
     started_s = time.monotonic()
-    given = add_own_data(given, own, what)
+    given = add_own_data(given, own, what, as_study=True)
     if show_settings:
         run_execution.print_settings(given, None if new else directory, console)
         return

@@ -59,7 +59,7 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += [(store, show_record(record)) for store, record in records.items()]
     first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
-    notices = find_status_notices(reader) + ([] if attendance is None else attendance.list_notices())
+    notices = find_status_notices(reader, annotations) + ([] if attendance is None else attendance.list_notices())
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     data |= describe_members(annotations)
@@ -87,10 +87,10 @@ def describe_members(annotations: Annotations) -> dict[str, object]:
     return {"study": json.loads(encode_document(annotations.study)), "rounds": annotations.rounds}
 
 
-def find_status_notices(reader: ChainReader) -> list[Notice]:
+def find_status_notices(reader: ChainReader, annotations: Annotations) -> list[Notice]:
     """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
     try:
-        return read_notices(reader.light_client, reader.block, reader.height)
+        return read_notices(reader.light_client, reader.block, reader.height, annotations.sites)
     except (DataError, VerificationError) as error:
         Console().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
         return []

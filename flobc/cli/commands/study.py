@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
+from flobc.cli.model_report import print_site_table
 from flobc.cli.output import Console, print_fields
 from flobc.cli.run_options import (
     NOT_FOR_SYSTEMS,
@@ -232,6 +233,7 @@ def _require_part(overview: Overview, view: StudyView, cannot: str) -> None:
 
 def _print_review(review: Review, *, is_whole: bool) -> None:
     print_fields((*show_terms(review), *show_progress(review)))
+    print_site_table(review.view.site_table)
     if is_whole or review.view.stage == "proposed":
         lines = list(show_code(review, is_whole=is_whole))
         print(*([""] if lines and lines[0] else []), *lines, sep="\n", end="\n" if lines else "")

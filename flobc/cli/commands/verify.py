@@ -8,12 +8,13 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.analysis.site_table import SiteTotals
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
+from flobc.chain.offchain_metadata import SiteNodes, load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
@@ -21,8 +22,10 @@ from flobc.cli.chain_location import ChainLocation, chain_argument, reader_optio
 from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.model_report import (
     describe_model_report,
+    describe_site_table,
     describe_study,
     list_model_warnings,
+    print_site_table,
     show_model_report,
     show_study,
 )
@@ -71,7 +74,17 @@ def verify(
         require_chain_id(reader.genesis, chain_id)
         with damage_breaks(0, "STUDY-11"):
             study = _find_study(reader, federation)
-        check = partial(_require_consented, study)
+        sites = _list_sites(study, location.path)
+        totals = SiteTotals()
+        table = None
+
+        def check(segment: ChainReader) -> None:
+            nonlocal table
+            _require_consented(study, segment)
+            if sites and segment.height > totals.height:
+                totals.catch_up(segment, segment.height)
+                table = totals.build_table(segment.light_client.get_configuration(segment.height).params, sites)
+
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
             report = verify_segments(segments, full=full, progress=progress, check=check)
@@ -86,7 +99,17 @@ def verify(
         shown += show_study(study)
         if chain_id is None and federation is None:
             console.warn(_ask_for_id("federation", "--federation"))
-    console.answer(data, shown)
+    console.answer({**data, "site_table": describe_site_table(table)}, shown)
+    if not console.json:
+        print_site_table(table)
+
+
+def _list_sites(study: StartedStudy | None, path: Path | None) -> tuple[SiteNodes, ...]:
+    if study is None:
+        return load_sites(path)
+    from flobc.studies.chain_study import build_annotations  # noqa: PLC0415
+
+    return build_annotations(study).sites
 
 
 def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy | None:
@@ -124,6 +147,8 @@ def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | Non
     for warning in warnings:
         console.warn(warning)
     console.answer({**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)))
+    if not console.json:
+        print_site_table(report.site_table)
 
 
 @contextmanager

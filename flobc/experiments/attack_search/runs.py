@@ -11,16 +11,16 @@ from itertools import islice
 
 import cloudpickle  # type: ignore[import-untyped]
 
-from flobc.analysis.problem_notices import WINDOW, NoticeWatch
+from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.round_observers import Observer
-from flobc.config.attack_notation import choose_attackers, split_share
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
 from flobc.errors import FlobcError, UsageError
 from flobc.frameworks.pytorch.device import set_device
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.host.process_pool import ProcessPool
 from flobc.preparation.data_shards import Shards, build_shards
+from flobc.preparation.run_sites import list_sites
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
@@ -56,8 +56,8 @@ class Outcome:
         tests: The loss and the metrics of each of these models.
         weight: The attackers' share of a round's weight, as a mean over all rounds.
         notices: The notices about the last rounds, as ``flobc run`` prints them.
-        named: How many attackers these notices name, trainers and validators together.
-        accused: How many honest members they name.
+        named: How many attacking trainers these notices name.
+        accused: How many honest trainers they name.
         stopped: Why the chain stopped before its last round, or no text.
         seconds: How long the run took.
     """
@@ -118,21 +118,19 @@ class Simulator:
                 engine.close()
             blocks = [block for block in map(stores.blocks.get, range(1, engine.state.height + 1)) if block is not None]
         names = {key.public_key: f"trainer {index}" for index, key in enumerate(prepared.trainers)}
-        names |= {key.public_key: f"validator {index}" for index, key in enumerate(prepared.validators)}
         attackers = {prepared.trainers[index].public_key for index in engine.attacks}
         shares = sum(item.share for block in blocks for item in block.body.decisions if item.trainer in attackers)
-        notices = NoticeWatch(engine.state.params, blocks[-WINDOW:]).list_notices()
+        sites = list_sites(prepared, self._shards[settings.seed])
+        notices = NoticeWatch(prepared.genesis.params, blocks, sites).list_notices()
         parties = {key for notice in notices for key in notice.parties}
-        lies = map(split_share, simulation.scenario.attacks.validators)
-        liars = {prepared.validators[at].public_key for at in choose_attackers(lies, settings.validators, "validator")}
         tests = dict(sorted(engine.collector.tests.items()))
         return Outcome(
             heights=list(tests),
             tests=[test.values for test in tests.values()],
             weight=shares / WEIGHT_ONE / max(1, len(blocks)),
-            notices=[notice.describe(Annotations(names)) for notice in notices],
-            named=len(parties & (attackers | liars)),
-            accused=len(parties - attackers - liars),
+            notices=[notice.describe(Annotations(names, sites=sites)) for notice in notices],
+            named=len(parties & attackers),
+            accused=len(parties - attackers),
             stopped=stopped,
             seconds=time.monotonic() - started_s,
         )

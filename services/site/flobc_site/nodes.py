@@ -115,7 +115,7 @@ class StudyNodes:
                 else:
                     self._store(state := settle(state, item.end, self._count_published(run)))
                     run.folder.remove(self._directory.logs / name)
-                    run.progress = Progress(height=run.progress.height)
+                    run.progress = Progress(height=run.progress.height, site_table=run.progress.site_table)
                     continue
                 if after != state:
                     self._store(state := after)

@@ -22,6 +22,7 @@ from functools import partial
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.prometheus import Metrics
+from flobc.analysis.site_table import SiteTable
 from flobc.chain.run_directory import lock_directory
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
@@ -42,6 +43,7 @@ from flobc.site.overview import (
     describe_studies,
 )
 from flobc.site.requests import Approve, Cancel, Decline, Request, RestoreAccount, decode_request
+from flobc.site.study_folder import read_result_table
 from flobc.studies.board import Board, apply_record, build_board, conclude_proposal
 from flobc.studies.consent import (
     Site,
@@ -58,6 +60,7 @@ from flobc.studies.consent import (
 from flobc.studies.documents import explaining, require
 from flobc.studies.federation import FederationFile, FederationVersion, approve_version, get_expiry, validate_federation
 from flobc.studies.policy import SitePolicy
+from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy, read_proposal
 from flobc.studies.records import BoardRecord, RecordBody, Status, sign_record
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
@@ -98,6 +101,7 @@ class SiteService:
         self._unusable: dict[str, str] = {}
         self._overview: Overview | None = None
         self._views: tuple[object, list[StudyView]] = (None, [])
+        self._tables: dict[bytes, SiteTable | None] = {}
         self._logged: set[str] = set()
 
     def step(self, now_s: int) -> None:
@@ -276,7 +280,7 @@ class SiteService:
         if inputs != self._views[0]:
             pending = (item.study for item in state.participations if item.proof is None and item.end is None)
             views = describe_studies(site, state, known, map(self._load_proposal, pending))
-            self._views = (inputs, list(map(self._add_files, views)))
+            self._views = (inputs, list(map(self._add_result, views)))
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
         return Overview(
             name=self._keys.name,
@@ -294,17 +298,28 @@ class SiteService:
             problems=(*self._list_problems(known, now_s), *self._problems, *self._nodes.problems),
         )
 
-    def _add_files(self, view: StudyView) -> StudyView:
+    def _add_result(self, view: StudyView) -> StudyView:
         item = self._state.find(view.digest)
-        if item is None or not item.finished_s:
+        if item is None or item.proof is None or not item.finished_s:
             return view
         folder = self._directory.public / RESULTS / view.name
         files = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file())
-        return view.model_copy(update={"files": tuple(files)})
+        if files and view.digest not in self._tables:
+            try:
+                self._tables[view.digest] = read_result_table(read_proof(item.proof), folder)
+            except FlobcError as error:
+                logger.warning("the study %s is shown without its table of sites. %s", view.name, error)
+                self._tables[view.digest] = None
+        return view.model_copy(update={"files": tuple(files), "site_table": self._tables.get(view.digest)})
 
     def _add_progress(self, view: StudyView) -> StudyView:
         progress = self._nodes.get_progress(view.name, view.digest)
-        return view if progress is None else view.model_copy(update={"progress": progress})
+        if progress is None:
+            return view
+        table = view.site_table if view.files else progress.site_table
+        return view.model_copy(
+            update={"progress": progress.model_copy(update={"site_table": None}), "site_table": table}
+        )
 
     def _list_problems(self, board: Board, now_s: int) -> Iterator[str]:
         version = self._state.federation.newest

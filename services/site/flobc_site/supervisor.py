@@ -26,7 +26,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import replace_atomically, write_atomically
 from flobc.adapters.grpc import TlsSettings
 from flobc.analysis.absences import read_attendance
-from flobc.analysis.problem_notices import list_sentences, read_notices
+from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote_ledgers import ASKING, LedgerReader, watch_ledgers
@@ -74,6 +74,8 @@ class Supervisor:
         self._tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
         self._progress = Progress(ledger=f"{HOST}:{find_free_port(HOST)}")
         self._roles = ["ledger", *(["validator"] if self._plan.listen else [])]
+        self._annotations = build_annotations(self._study)
+        self._watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
         self._notices: list[str] = []
         self._reviewed_s = self._advanced_s = time.monotonic()
         os.environ.update(self._plan.environment)
@@ -165,9 +167,10 @@ class Supervisor:
         elif height and now_s > self._reviewed_s + _REVIEW_S:
             self._reviewed_s = now_s
             with closing(reader.reopen()) as chain:
-                notices = read_notices(chain.light_client, chain.block, chain.height)
-                notices += read_attendance(chain, chain.height).list_notices()
-            self._notices = list_sentences(notices, build_annotations(self._study))
+                self._watch.catch_up(chain.light_client, chain.block, chain.height)
+                notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
+            self._notices = list_sentences(notices, self._annotations)
+            self._report(site_table=self._watch.build_table())
 
     def _list_problems(self) -> tuple[str, ...]:
         if "trainer" not in self._roles:

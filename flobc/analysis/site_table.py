@@ -1,0 +1,310 @@
+"""Compute the table of sites: each site's size, its real share of the weight, and how well the model fits its data.
+
+**Theory of operation.** ``read_block_figures`` reduces a certified block to a few numbers, and ``SiteTotals`` sums them
+over a chain. Blocks name only keys, so a study's proof or a run says which trainer and validator form a site. Commands,
+the explorer, the report and the model card all show this table. It has no effect on the chain.
+
+Votes cannot tell a rare site from one with a mistake, so a finding accuses nobody. A site's loss is its own validator's
+word, so a liar can hide.
+
+**Source**: ADR 62 has the measurements behind the thresholds.
+"""
+
+from __future__ import annotations
+
+import statistics
+from collections import defaultdict, deque
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from flobc.analysis.site_tests import SiteTests
+from flobc.chain.block_checks import require_certified
+from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.readers import ChainReader
+from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
+from flobc.protocol.params import ChainParams, is_trust_by_evidence
+from flobc.protocol.trust import get_agreed_sizes
+
+WINDOW = 10
+"""Number of newest blocks from which findings and notices are computed."""
+FEWEST_BLOCKS = 3
+"""A finding counts only if so many blocks have it."""
+SMALL_SHARE = 1 / 3
+"""A share is small if it is below this part of the share that the trainer's examples would give."""
+_LOST_SHARE = 1 / 2
+"""Below this part of its share by size, the rules may be the reason why the model does not fit a site."""
+_LAG = 1 / 2
+"""The model does not fit a site that lacks this part of the others' progress. Small sites lack a third by chance."""
+_LAG_WITH_LOST_SHARE = 1 / 5
+"""The same for a site that also loses its share. Chance rarely causes both."""
+_FIRST_CLIP = 1 / 2
+"""A first update that is shortened below this factor is too long for a mere difference in the mix of classes."""
+
+_LOSS_ONE = 1 << LOSS_UNIT_BITS
+
+Finding = Literal["misfit", "misfit_and_lost_share", "long_first_update", "small_share"]
+_REMARKS: dict[Finding, str] = {
+    "misfit": "the model does not fit this site's data",
+    "misfit_and_lost_share": "the model does not fit this site's data; it loses much of its share",
+    "long_first_update": "its first update was far longer than the others",
+    "small_share": "it had far less than its share",
+}
+
+
+@dataclass(frozen=True)
+class BlockFigures:
+    """What one block says about single nodes, by their keys in hexadecimal, so that it can be cached as JSON.
+
+    Attributes:
+        claims: The number of examples that each trainer claimed.
+        shares: Each trainer's part of the block's step. They sum to 1, and there are none without a step.
+        clips: The factor by which each scored update was shortened, relative to the least shortened one.
+        parent_losses: Each validator's loss of the parent's model.
+        losses: Each validator's loss of the block's model.
+    """
+
+    height: int
+    claims: Mapping[str, int]
+    shares: Mapping[str, float]
+    clips: Mapping[str, float]
+    parent_losses: Mapping[str, float]
+    losses: Mapping[str, float]
+
+
+def read_block_figures(block: Block) -> BlockFigures:
+    """Return the figures of a certified block."""
+    body = block.body
+    total = sum(item.share for item in body.decisions)
+    # The backstop shortens only updates with a weight, so others would be no fair comparison.
+    longest = max((item.clip for item in body.decisions if item.share), default=0)
+    measured = body.passes[-1].measurements if body.passes else {}
+    parent_losses = {key.hex(): read_loss(own.parent) / _LOSS_ONE for key, own in measured.items()}
+    return BlockFigures(
+        height=block.height,
+        claims={header.trainer.hex(): header.num_examples for header in body.headers},
+        shares={item.trainer.hex(): item.share / total for item in body.decisions if item.share},
+        clips={item.trainer.hex(): item.clip / longest for item in body.decisions if item.is_scored and longest},
+        parent_losses=parent_losses,
+        losses={key.hex(): read_loss(own.model) / _LOSS_ONE for key, own in measured.items()}
+        if total
+        else parent_losses,
+    )
+
+
+@dataclass(frozen=True)
+class SiteRow:
+    """One site. A figure is None if the blocks do not state it.
+
+    Attributes:
+        site: Its name.
+        trainer: Its trainer's key in hexadecimal.
+        size: Its number of training examples: the agreed one, or else its newest claim.
+        is_size_agreed: Whether the members agreed on this size.
+        share: Its mean part of the steps, from 0 to 1. A round without its update counts as 0.
+        size_share: Its part of all sizes, from 0 to 1.
+        validation_loss: Its own validator's loss of the newest model.
+        is_known_to_differ: Whether the members have marked it so.
+        finding: What stands out, or None.
+    """
+
+    site: str
+    trainer: str
+    size: int | None
+    is_size_agreed: bool
+    share: float | None
+    size_share: float | None
+    validation_loss: float | None
+    is_known_to_differ: bool
+    finding: Finding | None
+
+    @property
+    def remark(self) -> str:
+        """The mark and the finding in words; empty if it has neither."""
+        marks = ["known to differ"] if self.is_known_to_differ else []
+        return "; ".join(marks + ([_REMARKS[self.finding]] if self.finding else []))
+
+    def list_figures(self) -> list[str]:
+        """Return the figures as texts."""
+        return [
+            "-" if self.size is None else f"{self.size} {'agreed' if self.is_size_agreed else 'claimed'}",
+            *("-" if share is None else f"{share:.1%}" for share in (self.share, self.size_share)),
+            _show(self.validation_loss),
+        ]
+
+
+def _show(value: float | None) -> str:
+    # A loss that is not finite arrives as the largest float, with 39 digits.
+    return "-" if value is None else f"{value:.4f}" if abs(value) < 1e6 else f"{value:.3g}"
+
+
+@dataclass(frozen=True)
+class SiteTable:
+    """The sites by name, according to the blocks ``first`` to ``height``.
+
+    ``can_mark`` says whether the mark "known to differ" has an effect under the chain's rules.
+    """
+
+    first: int
+    height: int
+    rows: tuple[SiteRow, ...]
+    can_mark: bool
+
+
+def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> str:
+    """Return the sentences that say what the figures of ``list_cells`` are."""
+    sentences = []
+    if table is not None:
+        sentences.append(
+            f"A share is the site's mean part of the weight in the rounds {table.first} to {table.height}."
+        )
+        if any(row.validation_loss is not None for row in table.rows):
+            sentences.append(f"Each site's own validator measured model {table.height}.")
+        if table.first > 1:
+            sentences.append("Without the earlier blocks, the table cannot say whether the model fits a site.")
+    if tests is not None:
+        sentences.append(f"The run tested model {tests.height} at each site; the chain does not certify these results.")
+    return " ".join(sentences)
+
+
+def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple[list[str], list[list[str]]]:
+    """Return the titles and rows of one table for people, with a run's test results. Empty columns are left out.
+
+    >>> row = SiteRow("west", "ab", 500, True, 0.2, 0.25, None, False, None)
+    >>> list_cells(SiteTable(1, 10, (row,), can_mark=True))
+    (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
+    """
+    figures = ["size", "share", "by size", "validation loss"]
+    metrics = [] if tests is None else tests.metrics
+    lines: dict[tuple[str, bool], dict[str, str]] = defaultdict(dict)
+    for row in () if table is None else table.rows:
+        lines[row.site, False] = dict(zip(figures, row.list_figures(), strict=True), remark=row.remark)
+    for result in () if tests is None else tests.results:
+        values = {name: _show(result.values.get(name)) for name in metrics}
+        lines[result.site, result.model == "alone"] |= {"test examples": str(result.examples), **values}
+    titles = [
+        title
+        for title in (*figures, "test examples", *metrics, "remark")
+        if any(line.get(title, "") not in ("", "-") for line in lines.values())
+    ]
+    return ["site", *titles], [
+        [f"{site} alone" if is_alone else site, *(line.get(title, "") for title in titles)]
+        for (site, is_alone), line in sorted(lines.items())
+    ]
+
+
+def is_repeated(count: int, blocks: int) -> bool:
+    """Return whether a finding in ``count`` of so many recent blocks is more than chance."""
+    return count >= FEWEST_BLOCKS and 2 * count >= blocks
+
+
+class SiteTotals:
+    """Sums the figures of a chain's blocks. ``height`` is that of the newest one."""
+
+    def __init__(self) -> None:
+        self.height = 0
+        self._first = 0
+        self._claims: dict[str, int] = {}
+        self._shares: dict[str, float] = defaultdict(float)
+        self._losses: Mapping[str, float] = {}
+        self._first_losses: Mapping[str, float] = {}
+        self._first_clips: Mapping[str, float] = {}
+        self._recent: deque[BlockFigures] = deque(maxlen=WINDOW)
+
+    def add(self, figures: BlockFigures) -> None:
+        """Add the next block. After a gap, the sums begin again."""
+        if not self._first or figures.height != self.height + 1:
+            self._first = figures.height
+            self._shares.clear()
+            self._losses = {}
+        self.height = figures.height
+        self._claims.update(figures.claims)
+        for key, share in figures.shares.items():
+            self._shares[key] += share
+        self._losses = figures.losses if figures.shares else {**self._losses, **figures.losses}
+        self._first_losses = self._first_losses or figures.parent_losses
+        self._first_clips = self._first_clips or figures.clips
+        self._recent.append(figures)
+
+    def catch_up(self, reader: ChainReader, height: int) -> None:
+        """Verify and add a reader's further blocks up to ``height``. **Raises** VerificationError, TransientError."""
+        for wanted in range(max(self.height + 1, reader.first), height + 1):
+            block = reader.block(wanted)
+            if block is not None and has_body(block):
+                self.add(read_block_figures(require_certified(reader.light_client, block, wanted)))
+
+    def build_table(self, params: ChainParams, sites: Sequence[SiteNodes]) -> SiteTable | None:
+        """Return the table under the newest ``params``, or None if there is no site or no block."""
+        if not sites or not self.height:
+            return None
+        rows = sorted(self._list_rows(params, sites), key=lambda row: row.site)
+        return SiteTable(self._first, self.height, tuple(rows), is_trust_by_evidence(params))
+
+    def _list_rows(self, params: ChainParams, sites: Sequence[SiteNodes]) -> Iterator[SiteRow]:
+        agreed = get_agreed_sizes(params.weights)
+        sizes = [agreed.get(site.trainer) or self._claims.get(site.trainer.hex()) for site in sites]
+        total = sum(filter(None, sizes))
+        steps = sum(self._shares.values())
+        for site, size in zip(sites, sizes, strict=True):
+            share = self._shares.get(site.trainer.hex(), 0) / steps if steps else None
+            size_share = size / total if size else None
+            yield SiteRow(
+                site=site.name,
+                trainer=site.trainer.hex(),
+                size=size,
+                is_size_agreed=site.trainer in agreed,
+                share=share,
+                size_share=size_share,
+                validation_loss=None if site.validator is None else self._losses.get(site.validator.hex()),
+                is_known_to_differ=site.trainer in params.scoring.known_to_differ,
+                finding=self._find(site, share, size_share or 0),
+            )
+
+    def _find(self, site: SiteNodes, share: float | None, size_share: float) -> Finding | None:
+        trainer = site.trainer.hex()
+        if site.validator is not None and self._first == 1:
+            recent = [each.shares.get(trainer, 0) for each in self._recent if each.shares and trainer in each.claims]
+            has_lost = bool(recent) and statistics.fmean(recent) < _LOST_SHARE * size_share
+            if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost else _LAG):
+                return "misfit_and_lost_share" if has_lost else "misfit"
+            # A model can learn to fit inputs in another unit. Later updates are also long if the others have converged.
+            if self._first_clips.get(trainer, 1) < _FIRST_CLIP:
+                return "long_first_update"
+        is_small = share is not None and share < SMALL_SHARE * size_share
+        return "small_share" if is_small and len(self._recent) >= FEWEST_BLOCKS else None
+
+    def _keeps_lagging(self, validator: str, part: float) -> bool:
+        """Return whether a validator lacks this part of the others' progress, now and in most recent blocks.
+
+        Near a loss of 0, any ratio occurs by chance. Without progress, any lag does. So both must be large.
+        """
+        start = _find_usual(self._first_losses, validator)
+        lags = [
+            each.losses[validator] - usual > max(part * (start - usual), abs(usual))
+            for each in self._recent
+            if start is not None
+            and validator in each.losses
+            and (usual := _find_usual(each.losses, validator)) is not None
+        ]
+        return is_repeated(sum(lags), len(lags)) and lags[-1]
+
+
+def _find_usual(losses: Mapping[str, float], validator: str) -> float | None:
+    """Return the median of the other validators' losses, or None if there are none."""
+    others = [loss for key, loss in losses.items() if key != validator]
+    return statistics.median_high(others) if others else None
+
+
+def has_body(block: Block) -> bool:
+    """Return whether a block's body is not pruned."""
+    return block.body != EMPTY_BODY or not block.header.num_decisions
+
+
+def read_site_table(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> SiteTable | None:
+    """Return the table after the block at ``height``, or None. **Raises** like ``SiteTotals.catch_up``."""
+    if not sites or not height:
+        return None
+    totals = SiteTotals()
+    totals.catch_up(reader, height)
+    return totals.build_table(reader.light_client.get_configuration(height).params, sites)
