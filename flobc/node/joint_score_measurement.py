@@ -4,8 +4,8 @@
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
 
-The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
-many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
+The parent is the last round's model. So a pass costs one evaluation and one short training, however many
+trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -31,7 +31,7 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
 from flobc.protocol.roles.duty_types import Assess
-from flobc.task_api.calls import train_many
+from flobc.task_api.calls import evaluate_many, train_many
 from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
 from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
 from flobc.task_api.train_settings import decode_train_settings
@@ -51,6 +51,7 @@ class References:
         self._engine = engine
         self._shard = shard
         self._known: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._constant_loss: float | None = None
         self._keeps = 4 * engine.coding.layout.trained <= _KEPT_BYTES
 
     def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
@@ -62,6 +63,24 @@ class References:
         compute = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
         return self._known.get(key + training.encode(), compute) if self._keeps else compute()
 
+    def get_constant_loss(self, model: Vector) -> float:
+        """Return the loss of a constant answer, or 0 if the task has none. It is measured once (JOINT-3).
+
+        A network whose trained parameters are all 0 ignores its input, and any task can evaluate one. Only the running
+        statistics of ``model``, of shape (D,), are kept.
+        """
+        if self._constant_loss is None:
+            constant = model.copy()
+            constant[: self._engine.coding.layout.trained] = 0
+            try:
+                loss = evaluate_many(self._engine.task, [constant], self._shard)[0].loss
+            except (TransientError, WorkerDied):
+                raise
+            except Exception:  # a user's task may raise anything for such a model
+                loss = math.nan
+            self._constant_loss = loss if math.isfinite(loss) else 0.0
+        return self._constant_loss
+
     def _train(self, model: Vector, height: int, training: str, seed: int) -> Vector:
         engine = self._engine
         trained = engine.coding.layout.trained
@@ -70,19 +89,12 @@ class References:
         settings = engine.task.default_settings if is_private else decode_train_settings(training)
         settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
         try:
-            direction = _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
-            if settings.optimizer == "sgd" or _has_own_loop(engine.task):
-                return direction
-            # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
-            # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-            plain = replace(settings, optimizer="sgd", momentum=0.0, weight_decay=0.0)
-            direction += _normalize(train_briefly(engine.task, model, self._shard, plain, seed)[:trained])
+            return _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round goes on
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(trained, np.float32)
-        return _normalize(direction)
 
 
 def _normalize(change: Vector) -> Vector:
@@ -130,7 +142,11 @@ def assess(
             alignment = np.dot(reference, last_step) / (np.linalg.norm(reference) * np.linalg.norm(last_step))
             novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
     return Measurement(
-        encode_loss(parent_loss), encode_loss(model_loss), tuple(map(_encode, scores)), tuple(map(_encode, novelties))
+        encode_loss(parent_loss),
+        encode_loss(model_loss),
+        tuple(map(_encode, scores)),
+        tuple(map(_encode, novelties)),
+        encode_loss(references.get_constant_loss(parent)),
     )
 
 

@@ -213,12 +213,14 @@ class Measurement:
       given as the bits of a finite IEEE 754 binary32.
     - ``scores``: for each scored update, its cosine with the validator's reference, in 1e-6.
     - ``novelties``: the part of each score that the chain's last step does not explain. No decision depends on it.
+    - ``constant``: the loss of a constant answer, like ``parent``, or 0 if the task has none.
     """
 
     parent: U32
     model: U32
     scores: tuple[I32, ...] = ()
     novelties: tuple[I32, ...] = ()
+    constant: U32 = 0
 
 
 @dataclasses.dataclass(frozen=True)

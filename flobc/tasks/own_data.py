@@ -76,7 +76,7 @@ logger = logging.getLogger(__name__)
 
 HIDDEN = (64, 32)
 # A fixed number of steps, so that a round on a large table is quick, and small shards are not learnt by heart.
-SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.002, batch_size=32, epochs=None, steps=10)
+SETTINGS = TrainSettings(learning_rate=0.1, batch_size=64, epochs=None, steps=4)
 
 
 def _compute_absolute_error(scale: float, _estimator: Any, scores: Array, labels: Array) -> float:

@@ -37,6 +37,8 @@ _LABELS_ALPHA = 0.5
 """The usual skew in papers on federated learning, such as NIID-Bench."""
 _IMAGES = 7_500
 """So many training images give each site hundreds to thousands, as hospitals have."""
+_VALIDATION_IMAGES = 1_200
+"""A fifth as many as the sites train on, about as in a study."""
 _TESTS = 4_000
 """A site with a tenth of these has a standard error of about 2 points. The digits are repeated to reach this number."""
 _EARLIER_SHARE = 5
@@ -108,7 +110,7 @@ def _load_pooled(data_set: str, source: DataSource) -> Splits:
     """Return standardised examples. **Shapes**: features (N, 1, H, W)."""
     if data_set != "digits":
         images = fashion_variants.small.load_splits(source)
-        return Splits(images.train[:_IMAGES], images.validation, images.test)
+        return Splits(images.train[:_IMAGES], images.validation[:_VALIDATION_IMAGES], images.test)
     digits = load_digits(source)
     pixels = np.asarray(digits.train.features)
     parts = (digits.train, digits.validation, digits.test)

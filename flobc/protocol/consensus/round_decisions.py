@@ -42,7 +42,7 @@ from flobc.protocol.chain_metric import combine_metric
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
-from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
+from flobc.protocol.consensus.scoring_phase import end_pass_if_due, find_evidence, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -76,7 +76,7 @@ def close_if_due(state: ChainState) -> ChainState:
         state, is_final = end_pass_if_due(state, state.scoring)
         if not is_final or (scoring := state.scoring) is None:
             return state
-        return _close(state, scoring.closing, scoring.body, scoring.evidence, scoring.current.backstop)
+        return _close(state, scoring.closing, scoring.body, find_evidence(state, scoring), scoring.current.backstop)
     reason = decide(state.params.sync, state.round_view)
     if reason is None:
         # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.

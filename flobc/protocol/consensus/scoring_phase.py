@@ -2,13 +2,9 @@
 
 **Theory of operation.** When a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
 each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
-``Assessment``. When a pass ends, ``joint_scoring.py`` turns the scores into evidence for the trust policy. Then:
-
-- If validators do not object to the model, and the evidence hardly changes the weights, the round closes. With honest
-  trainers, this is nearly always so.
-- If the evidence changes the weights, the next pass has the new ones.
-- If validators object, the next pass has a shorter step.
-- If validators object in the last pass too, the block takes no step.
+``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass too,
+the block takes no step. ``joint_scoring.py`` turns the last pass's scores into evidence for the trust policy, and so into
+the weights of later rounds.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
 answered and its timers expire, the missing validators are *absent*. No pass waits for them until they write again.
@@ -16,33 +12,28 @@ answered and its timers expire, the missing validators are *absent*. No pass wai
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.blocks import FACTOR_ONE, Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
+from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
-from flobc.protocol.consensus.trust_credit import credit_round
-from flobc.protocol.consensus.update_weights import clip, find_usual_norm, select_established, set_decisions, weigh
+from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
-    MAX_EVIDENCE,
     MAX_PASSES,
     MOMENTUM_RISE_PPM,
     RecentLosses,
     compute_evidence,
-    compute_expected,
     compute_lone_share,
+    count_doubted,
     extend_losses,
     has_risen,
-    has_settled,
     is_finite,
     is_regression,
 )
 from flobc.protocol.messages import Assessment, Fault, Timeout
-from flobc.protocol.parameter_fields import PPM, compute_lower_median
-from flobc.protocol.trust import compute_length_factors
+from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.trust_policies import is_distrusted
 
 GRACE_DIVISOR = 10
@@ -51,21 +42,15 @@ GRACE_DIVISOR = 10
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
-    updates = clip(state, body)
-    planned = _weigh_trusted(state, updates, Reason.LOW_TRUST)
-    return ScoringRound(state.core.height + 1, state.params, closing, updates, *_plan_pass(state, planned), {})
-
-
-def _weigh_trusted(state: ChainState, body: Body, reason: Reason) -> Body:
-    """Return the body with weights. The accepted updates of distrusted trainers get none, for ``reason`` (JOINT-2)."""
     entries = state.core.trust.entries
     decisions = [
-        replace(item, reason=reason)
+        replace(item, reason=Reason.LOW_TRUST)  # JOINT-2
         if item.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[item.trainer])
         else item
-        for item in body.decisions
+        for item in clip(state, body).decisions
     ]
-    return weigh(state, set_decisions(body, decisions))
+    updates = weigh(state, set_decisions(body, decisions))
+    return ScoringRound(state.core.height + 1, state.params, closing, updates, *_plan_pass(state, updates))
 
 
 def _plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
@@ -104,7 +89,7 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
         raise RemoteProtocolError("JOINT-4", f"{count} scores and as many novelties", str(counts))
     if max(map(abs, measured.scores + measured.novelties)) > SCORE_ONE:
         raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{SCORE_ONE}", "a larger one")
-    if not (is_finite(measured.parent) and is_finite(measured.model)):
+    if not all(map(is_finite, (measured.parent, measured.model, measured.constant))):
         raise RemoteProtocolError("JOINT-4", "finite losses", "one that is not finite")
     measurements = dict(sorted({**scoring.current.measurements, key: measured}.items()))
     return replace(state, scoring=replace(scoring, current=replace(scoring.current, measurements=measurements)))
@@ -145,35 +130,25 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
     """Return the state with the next pass or with the final body, and whether it is the final body (JOINT-9)."""
     done = scoring.current
-    body = _record_scores(state, scoring.updates, replace(scoring.body, passes=(*scoring.body.passes, done)))
+    passes = (*scoring.body.passes, done)
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
-    found = _find_evidence(state, scoring)
-    evidence = {index: scoring.evidence.get(index, 0) + value for index, value in found.items()}
-    reweighed = _reweigh(state, scoring, body, evidence)
-    is_settled = has_settled(done.weights, [item.weight for item in reweighed.decisions])
-    if is_refused:  # a reserve of trust hides the worst evidence from the weights, and would pay for refused steps
-        is_settled &= not any(done.weights[index] and value <= -MAX_EVIDENCE for index, value in found.items())
-    can_shorten = is_refused and state.core.backoff < MAX_PASSES
-    if can_shorten:
+    if is_refused and state.core.backoff < MAX_PASSES:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, shortest))
-    if len(body.passes) < MAX_PASSES and (can_shorten or not is_settled):
-        if is_settled:  # the same updates are measured again, and a trainer's bad luck must count only once
-            evidence = {index: scoring.evidence.get(index, 0) for index in evidence}
-            reweighed = _reweigh(state, scoring, body, evidence)
-        planned, following = _plan_pass(state, reweighed)
-        scoring = replace(scoring, body=planned, current=following, evidence=evidence, timeouts=())
-        return replace(state, scoring=scoring), False
+        if len(passes) < MAX_PASSES:
+            planned, following = _plan_pass(state, replace(scoring.updates, passes=passes))
+            return replace(state, scoring=replace(scoring, body=planned, current=following, timeouts=())), False
+    body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
         unused = [
             replace(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item for item in body.decisions
         ]
         body = set_decisions(body, unused)
         done = replace(done, backstop=Backstop.NO_STEP)
-    elif not has_risen(state.params.scoring, done.measurements, state.faulty):
+    elif not has_risen(state.params.scoring, done.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
-    final = replace(scoring, body=body, current=done, evidence=evidence)
+    final = replace(scoring, body=body, current=done)
     return replace(state, core=replace(state.core, recent_losses=recent), scoring=final), True
 
 
@@ -182,67 +157,53 @@ def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> b
     params = state.params.scoring
     # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
     has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
-    if has_momentum and has_risen(params, done.measurements, state.faulty, MOMENTUM_RISE_PPM):
+    if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_RISE_PPM):
         return True
     has_statistics = state.genesis.model.count("train") < state.genesis.model.size
-    return is_regression(params, recent, done.measurements, state.faulty, has_statistics=has_statistics)
+    return is_regression(
+        params, recent, done.measurements, count_doubted(len(state.validators)), has_statistics=has_statistics
+    )
 
 
 def _set_backoff(state: ChainState, backoff: int) -> ChainState:
     return replace(state, core=replace(state.core, backoff=backoff))
 
 
-def _find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
-    """Return the evidence of the current pass, by the position of the decision (JOINT-7)."""
+def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
+    """Return the evidence of a round whose last pass has ended, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
     indices = updates.scored
     decisions = [updates.decisions[index] for index in indices]
     norms = [updates.headers[index].norm for index in indices]
     lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
-    weights = [scoring.current.weights[index] for index in indices]
-    by_size = compute_length_factors(state.params.weights)
-    factors = [by_size.get(item.trainer, PPM) for item in decisions]
     trainers = {item.trainer for item in decisions}
     established = select_established(state, trainers)
     measurements = scoring.current.measurements.values()
     evidence = compute_evidence(
         [own.scores for own in measurements],
         lengths=lengths,
-        weights=weights,
-        expected=compute_expected(weights, lengths, find_usual_norm(state, updates) * FACTOR_ONE**2, factors),
+        weights=[item.weight for item in decisions],
         trust=[state.core.trust.entries[item.trainer].trust for item in decisions],
         is_established=[item.trainer in established for item in decisions],
         active=len(select_established(state, trainers.union(get_active_trainers(state)))),
-        faulty=state.faulty,
-        lone_share=compute_lone_share(
-            state.params.scoring, state.core.initial_loss, [own.parent for own in measurements]
-        ),
+        doubted=count_doubted(len(state.validators)),
+        lone_share=compute_lone_share(state.params.scoring, measurements),
     )
     return dict(zip(indices, evidence, strict=True))
 
 
-def _reweigh(state: ChainState, scoring: ScoringRound, body: Body, evidence: Mapping[int, int]) -> Body:
-    """Return the body for a full step, with the weights of the trust that the round would leave if it closed now."""
-    assumed = replace(state, core=replace(state.core, trust=credit_round(state, body.decisions, evidence)))
-    decisions = [
-        replace(item, reason=item.reason if item.reason is Reason.LOW_TRUST else first.reason, clip=first.clip)
-        for item, first in zip(body.decisions, scoring.updates.decisions, strict=True)
-    ]
-    return _weigh_trusted(assumed, set_decisions(body, decisions), Reason.LOW_SCORE)
-
-
-def _record_scores(state: ChainState, updates: Body, body: Body) -> Body:
+def _record_scores(state: ChainState, body: Body) -> Body:
     """Return the body with the scores of its last pass in the decisions and votes (JOINT-10)."""
     measurements = body.passes[-1].measurements
     decisions = list(body.decisions)
     votes = list(body.votes)
     for place, index in enumerate(body.scored):
-        arrivals = {vote.validator: vote.elapsed_ms for vote in updates.votes[index].votes}
+        arrivals = {vote.validator: vote.elapsed_ms for vote in body.votes[index].votes}
         usual_ms = compute_lower_median(list(arrivals.values()))
         scores = {key: measured.scores[place] for key, measured in measurements.items()}
         votes[index] = CountedVotes(
             tuple(CountedVote(key, score, Fault.NONE, arrivals.get(key, usual_ms)) for key, score in scores.items())
         )
-        score = sorted(scores.values(), reverse=True)[state.faulty]
+        score = sorted(scores.values(), reverse=True)[count_doubted(len(state.validators))]
         decisions[index] = replace(decisions[index], score=score, votes=compute_digest(votes[index]))
     return replace(body, decisions=tuple(decisions), votes=tuple(votes))

@@ -224,9 +224,9 @@ class CoreState:
 class ScoringRound:
     """A round whose updates are fixed, and whose decisions still depend on the validators' assessments (JOINT-1).
 
-    ``updates`` is the body with the clips of a full step, before any pass. ``body`` is the block's body as the
-    ``current`` pass assumes it, with the passes that have ended. ``evidence`` is the sum over these passes, by the
-    position of the decision. ``timeouts`` are the validators that no longer wait for missing assessments.
+    ``updates`` is the body with the weights and clips of a full step. ``body`` is the block's body as the ``current``
+    pass assumes it, with the passes that have ended. ``timeouts`` are the validators that no longer wait for missing
+    assessments.
     """
 
     height: int
@@ -235,7 +235,6 @@ class ScoringRound:
     updates: Body
     body: Body
     current: ScoringPass
-    evidence: dict[int, int]
     timeouts: tuple[bytes, ...] = ()
 
     @property
