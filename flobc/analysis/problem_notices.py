@@ -31,6 +31,7 @@ from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import Annotations, SiteNodes
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason
 from flobc.protocol.identity import short_id
+from flobc.protocol.joint_scoring import read_loss
 from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
@@ -41,7 +42,7 @@ KINDS: tuple[Kind, ...] = get_args(Kind)
 
 MAX_SHOWN = 5
 _LEAST_PROGRESS = 0.05
-"""If the loss has fallen by this part, a repeated backstop means convergence. A weak predictor gains about a tenth."""
+"""A backstop means convergence if the model beats a constant answer by this part. Weak predictors reach a tenth."""
 
 _CHECK = "Check this site's codes, units and labels."
 _SITE_DATA = {
@@ -112,7 +113,7 @@ class BlockSymptoms:
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
     with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
-    block. ``loss``: the one in its header.
+    block. ``has_backstop``: whether the step was shortened although the model has learnt little.
     """
 
     height: int
@@ -122,7 +123,6 @@ class BlockSymptoms:
     small: Mapping[bytes, str]
     served: tuple[bytes, ...]
     opposed: tuple[bytes, ...]
-    loss: int | None
 
 
 @dataclass(frozen=True)
@@ -190,10 +190,18 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     }
     small = _find_small_shares(params.weights, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
-    has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
+    # A plain step is what FedAvg would take.
+    has_backstop = block.header.backstop > Backstop.PLAIN_STEP and not _has_learnt(block)
     opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
     is_scored = bool(body.passes)
-    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, block.header.loss)
+    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed)
+
+
+def _has_learnt(block: Block) -> bool:
+    """Return whether at least half of the validators find the parent's model better than a constant answer."""
+    measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
+    losses = [(read_loss(own.constant), read_loss(own.parent)) for own in measured]
+    return 2 * sum(constant - loss >= _LEAST_PROGRESS * abs(constant) for constant, loss in losses) >= len(losses)
 
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
@@ -202,15 +210,15 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
         {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
     ]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys, signs.loss])
+    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, causes, keys, loss = json.loads(text)
+    height, is_scored, has_backstop, causes, keys = json.loads(text)
     left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
-    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, loss)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed)
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -254,11 +262,8 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     return notices
 
 
-def find_notices(recent: Sequence[BlockSymptoms], first_loss: int | None, table: SiteTable | None) -> list[Notice]:
-    """Return the notices for the findings of the last blocks. Those about the whole chain come first.
-
-    ``first_loss`` is the loss in the header of block 1, or None if it is unknown.
-    """
+def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> list[Notice]:
+    """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
     of_sites = list_site_notices(table)
     named = {key for notice in of_sites for key in notice.parties}
     # Honest sites lose weight once the model fits them. That needs no attention if it is so, or is expected.
@@ -269,7 +274,7 @@ def find_notices(recent: Sequence[BlockSymptoms], first_loss: int | None, table:
     }
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
-    return _find_backstop(recent, first_loss) + of_sites + others
+    return _find_backstop(recent) + of_sites + others
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -286,18 +291,15 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
     return notices
 
 
-def _find_backstop(recent: Sequence[BlockSymptoms], first_loss: int | None) -> list[Notice]:
+def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     scored = [signs for signs in recent if signs.is_scored]
     stopped = sum(signs.has_backstop for signs in scored)
-    losses = [signs.loss for signs in scored if signs.loss is not None]
-    if first_loss is None or not losses or not is_repeated(stopped, len(scored)):
-        return []
-    if first_loss - losses[-1] >= _LEAST_PROGRESS * abs(first_loss):
+    if not is_repeated(stopped, len(scored)):
         return []
     sentences = (
-        f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, and the loss has "
-        f"fallen by less than {_LEAST_PROGRESS:.0%} since the first model. Check whether --learning-rate is too high, "
-        "or the first model fitted already. If neither is so, some trainers may be hiding harm from the scores."
+        f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, and validators "
+        "do not find the model clearly better than a constant answer. Check whether --learning-rate is too high, and "
+        "whether the inputs can predict the labels. Otherwise, some trainers may be hiding harm from the scores."
     )
     return [Notice("backstop", "regression", (), sentences)]
 
@@ -338,7 +340,6 @@ class NoticeWatch:
         self._sites = sites
         self._totals = SiteTotals()
         self._recent: deque[BlockSymptoms] = deque(maxlen=WINDOW)
-        self._first_loss: int | None = None
         self.height = 0
         for block in blocks:
             self.add(block)
@@ -348,19 +349,17 @@ class NoticeWatch:
         self._recent.append(read_symptoms(self._params, block))
         if self._sites:
             self._totals.add(read_block_figures(block))
-        if block.height == 1:
-            self._first_loss = block.header.loss
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
         self.height = block.height
 
     def catch_up(self, client: LightClient, get_block: Callable[[int], Block | None], height: int) -> None:
-        """Read, verify and add the missing blocks up to ``height``. Without sites, the first and the window suffice.
+        """Read, verify and add the missing blocks up to ``height``. Without sites, the window suffices.
 
         Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
         """
         missing = range(self.height + 1, height + 1)
-        for wanted in missing if self._sites else sorted({*missing[-WINDOW:], *([1] if 1 in missing else [])}):
+        for wanted in missing if self._sites else missing[-WINDOW:]:
             block = get_block(wanted)
             if block is not None and has_body(block):
                 require_certified(client, block, wanted)
@@ -374,7 +373,7 @@ class NoticeWatch:
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
         recent = [signs for signs in self._recent if signs.height > self.height - WINDOW]
-        return find_notices(recent, self._first_loss, self.build_table())
+        return find_notices(recent, self.build_table())
 
 
 def read_notices(

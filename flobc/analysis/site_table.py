@@ -61,7 +61,7 @@ class BlockFigures:
         claims: The number of examples that each trainer claimed.
         shares: Each trainer's part of the block's step. They sum to 1, and there are none without a step.
         clips: The factor by which each scored update was shortened, relative to the least shortened one.
-        parent_losses: Each validator's loss of the parent's model.
+        baselines: Each validator's loss of a constant answer, or of the parent's model if the task has none.
         losses: Each validator's loss of the block's model.
     """
 
@@ -69,7 +69,7 @@ class BlockFigures:
     claims: Mapping[str, int]
     shares: Mapping[str, float]
     clips: Mapping[str, float]
-    parent_losses: Mapping[str, float]
+    baselines: Mapping[str, float]
     losses: Mapping[str, float]
 
 
@@ -80,16 +80,13 @@ def read_block_figures(block: Block) -> BlockFigures:
     # The backstop shortens only updates with a weight, so others would be no fair comparison.
     longest = max((item.clip for item in body.decisions if item.share), default=0)
     measured = body.passes[-1].measurements if body.passes else {}
-    parent_losses = {key.hex(): read_loss(own.parent) / _LOSS_ONE for key, own in measured.items()}
     return BlockFigures(
         height=block.height,
         claims={header.trainer.hex(): header.num_examples for header in body.headers},
         shares={item.trainer.hex(): item.share / total for item in body.decisions if item.share},
         clips={item.trainer.hex(): item.clip / longest for item in body.decisions if item.is_scored and longest},
-        parent_losses=parent_losses,
-        losses={key.hex(): read_loss(own.model) / _LOSS_ONE for key, own in measured.items()}
-        if total
-        else parent_losses,
+        baselines={key.hex(): read_loss(own.constant or own.parent) / _LOSS_ONE for key, own in measured.items()},
+        losses={key.hex(): read_loss(own.model if total else own.parent) / _LOSS_ONE for key, own in measured.items()},
     )
 
 
@@ -161,8 +158,6 @@ def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> s
         )
         if any(row.validation_loss is not None for row in table.rows):
             sentences.append(f"Each site's own validator measured model {table.height}.")
-        if table.first > 1:
-            sentences.append("Without the earlier blocks, the table cannot say whether the model fits a site.")
     if tests is not None:
         sentences.append(f"The run tested model {tests.height} at each site; the chain does not certify these results.")
     return " ".join(sentences)
@@ -208,7 +203,7 @@ class SiteTotals:
         self._claims: dict[str, int] = {}
         self._shares: dict[str, float] = defaultdict(float)
         self._losses: Mapping[str, float] = {}
-        self._first_losses: Mapping[str, float] = {}
+        self._baselines: Mapping[str, float] = {}
         self._first_clips: Mapping[str, float] = {}
         self._recent: deque[BlockFigures] = deque(maxlen=WINDOW)
 
@@ -223,7 +218,7 @@ class SiteTotals:
         for key, share in figures.shares.items():
             self._shares[key] += share
         self._losses = figures.losses if figures.shares else {**self._losses, **figures.losses}
-        self._first_losses = self._first_losses or figures.parent_losses
+        self._baselines = {**figures.baselines, **self._baselines}
         self._first_clips = self._first_clips or figures.clips
         self._recent.append(figures)
 
@@ -263,13 +258,13 @@ class SiteTotals:
 
     def _find(self, site: SiteNodes, share: float | None, size_share: float) -> Finding | None:
         trainer = site.trainer.hex()
-        if site.validator is not None and self._first == 1:
+        if site.validator is not None:
             recent = [each.shares.get(trainer, 0) for each in self._recent if each.shares and trainer in each.claims]
             has_lost = bool(recent) and statistics.fmean(recent) < _LOST_SHARE * size_share
             if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost else _LAG):
                 return "misfit_and_lost_share" if has_lost else "misfit"
             # A model can learn to fit inputs in another unit. Later updates are also long if the others have converged.
-            if self._first_clips.get(trainer, 1) < _FIRST_CLIP:
+            if self._first == 1 and self._first_clips.get(trainer, 1) < _FIRST_CLIP:
                 return "long_first_update"
         is_small = share is not None and share < SMALL_SHARE * size_share
         return "small_share" if is_small and len(self._recent) >= FEWEST_BLOCKS else None
@@ -279,7 +274,7 @@ class SiteTotals:
 
         Near a loss of 0, any ratio occurs by chance. Without progress, any lag does. So both must be large.
         """
-        start = _find_usual(self._first_losses, validator)
+        start = _find_usual(self._baselines, validator)
         lags = [
             each.losses[validator] - usual > max(part * (start - usual), abs(usual))
             for each in self._recent

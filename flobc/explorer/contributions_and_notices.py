@@ -47,9 +47,7 @@ class IndexedSites:
 def read_notices(index: Index, table: SiteTable | None) -> list[Notice]:
     """Return the notices that hold after the newest indexed block."""
     rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - WINDOW)
-    first = index.select_one("SELECT found FROM signs WHERE height = 1")
-    first_loss = None if first is None else decode_symptoms(first["found"]).loss
-    return find_notices([decode_symptoms(row["found"]) for row in rows], first_loss, table)
+    return find_notices([decode_symptoms(row["found"]) for row in rows], table)
 
 
 def count_summable(index: Index, last: int) -> int:
