@@ -366,9 +366,9 @@ class NoticeWatch:
                 self._params = client.get_configuration(wanted).params
                 self.add(block)
 
-    def build_table(self) -> SiteTable | None:
-        """Return the table of sites, or None if there is no site or no block."""
-        return self._totals.build_table(self._params, self._sites)
+    def build_table(self, metric: str = "metric") -> SiteTable | None:
+        """Return the table of sites, or None if there is no site or no block. ``metric`` titles a column."""
+        return self._totals.build_table(self._params, self._sites, metric)
 
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""

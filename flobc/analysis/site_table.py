@@ -23,6 +23,8 @@ from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.chain_metric import NO_METRIC
+from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.params import ChainParams, is_trust_by_evidence
 from flobc.protocol.trust import get_agreed_sizes
@@ -63,6 +65,7 @@ class BlockFigures:
         clips: The factor by which each scored update was shortened, relative to the least shortened one.
         baselines: Each validator's loss of a constant answer, or of the parent's model if the task has none.
         losses: Each validator's loss of the block's model.
+        metrics: Each validator's metric of it, if the block takes a step and the validator's data defines it.
     """
 
     height: int
@@ -71,6 +74,7 @@ class BlockFigures:
     clips: Mapping[str, float]
     baselines: Mapping[str, float]
     losses: Mapping[str, float]
+    metrics: Mapping[str, float]
 
 
 def read_block_figures(block: Block) -> BlockFigures:
@@ -87,6 +91,9 @@ def read_block_figures(block: Block) -> BlockFigures:
         clips={item.trainer.hex(): item.clip / longest for item in body.decisions if item.is_scored and longest},
         baselines={key.hex(): read_loss(own.constant or own.parent) / _LOSS_ONE for key, own in measured.items()},
         losses={key.hex(): read_loss(own.model if total else own.parent) / _LOSS_ONE for key, own in measured.items()},
+        metrics={
+            key.hex(): own.metric / SCORE_ONE for key, own in measured.items() if total and own.metric != NO_METRIC
+        },
     )
 
 
@@ -102,6 +109,7 @@ class SiteRow:
         share: Its mean part of the steps, from 0 to 1. A round without its update counts as 0.
         size_share: Its part of all sizes, from 0 to 1.
         validation_loss: Its own validator's loss of the newest model.
+        validation_metric: The same for the chain's metric.
         is_known_to_differ: Whether the members have marked it so.
         finding: What stands out, or None.
     """
@@ -113,6 +121,7 @@ class SiteRow:
     share: float | None
     size_share: float | None
     validation_loss: float | None
+    validation_metric: float | None
     is_known_to_differ: bool
     finding: Finding | None
 
@@ -128,6 +137,7 @@ class SiteRow:
             "-" if self.size is None else f"{self.size} {'agreed' if self.is_size_agreed else 'claimed'}",
             *("-" if share is None else f"{share:.1%}" for share in (self.share, self.size_share)),
             _show(self.validation_loss),
+            _show(self.validation_metric),
         ]
 
 
@@ -140,12 +150,13 @@ def _show(value: float | None) -> str:
 class SiteTable:
     """The sites by name, according to the blocks ``first`` to ``height``.
 
-    ``can_mark`` says whether the mark "known to differ" has an effect under the chain's rules.
+    ``metric`` names the chain's metric. ``can_mark`` says whether its rules read the mark "known to differ".
     """
 
     first: int
     height: int
     rows: tuple[SiteRow, ...]
+    metric: str
     can_mark: bool
 
 
@@ -166,11 +177,11 @@ def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> s
 def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple[list[str], list[list[str]]]:
     """Return the titles and rows of one table for people, with a run's test results. Empty columns are left out.
 
-    >>> row = SiteRow("west", "ab", 500, True, 0.2, 0.25, None, False, None)
-    >>> list_cells(SiteTable(1, 10, (row,), can_mark=True))
+    >>> row = SiteRow("west", "ab", 500, True, 0.2, 0.25, None, None, False, None)
+    >>> list_cells(SiteTable(1, 10, (row,), "accuracy", can_mark=True))
     (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
     """
-    figures = ["size", "share", "by size", "validation loss"]
+    figures = [] if table is None else ["size", "share", "by size", "validation loss", f"validation {table.metric}"]
     metrics = [] if tests is None else tests.metrics
     lines: dict[tuple[str, bool], dict[str, str]] = defaultdict(dict)
     for row in () if table is None else table.rows:
@@ -203,6 +214,7 @@ class SiteTotals:
         self._claims: dict[str, int] = {}
         self._shares: dict[str, float] = defaultdict(float)
         self._losses: Mapping[str, float] = {}
+        self._metrics: Mapping[str, float] = {}
         self._baselines: Mapping[str, float] = {}
         self._first_clips: Mapping[str, float] = {}
         self._recent: deque[BlockFigures] = deque(maxlen=WINDOW)
@@ -213,11 +225,13 @@ class SiteTotals:
             self._first = figures.height
             self._shares.clear()
             self._losses = {}
+            self._metrics = {}
         self.height = figures.height
         self._claims.update(figures.claims)
         for key, share in figures.shares.items():
             self._shares[key] += share
         self._losses = figures.losses if figures.shares else {**self._losses, **figures.losses}
+        self._metrics = figures.metrics if figures.shares else self._metrics
         self._baselines = {**figures.baselines, **self._baselines}
         self._first_clips = self._first_clips or figures.clips
         self._recent.append(figures)
@@ -229,12 +243,12 @@ class SiteTotals:
             if block is not None and has_body(block):
                 self.add(read_block_figures(require_certified(reader.light_client, block, wanted)))
 
-    def build_table(self, params: ChainParams, sites: Sequence[SiteNodes]) -> SiteTable | None:
+    def build_table(self, params: ChainParams, sites: Sequence[SiteNodes], metric: str) -> SiteTable | None:
         """Return the table under the newest ``params``, or None if there is no site or no block."""
         if not sites or not self.height:
             return None
         rows = sorted(self._list_rows(params, sites), key=lambda row: row.site)
-        return SiteTable(self._first, self.height, tuple(rows), is_trust_by_evidence(params))
+        return SiteTable(self._first, self.height, tuple(rows), metric, is_trust_by_evidence(params))
 
     def _list_rows(self, params: ChainParams, sites: Sequence[SiteNodes]) -> Iterator[SiteRow]:
         agreed = get_agreed_sizes(params.weights)
@@ -252,6 +266,7 @@ class SiteTotals:
                 share=share,
                 size_share=size_share,
                 validation_loss=None if site.validator is None else self._losses.get(site.validator.hex()),
+                validation_metric=None if site.validator is None else self._metrics.get(site.validator.hex()),
                 is_known_to_differ=site.trainer in params.scoring.known_to_differ,
                 finding=self._find(site, share, size_share or 0),
             )
@@ -302,4 +317,4 @@ def read_site_table(reader: ChainReader, sites: Sequence[SiteNodes], height: int
         return None
     totals = SiteTotals()
     totals.catch_up(reader, height)
-    return totals.build_table(reader.light_client.get_configuration(height).params, sites)
+    return totals.build_table(reader.light_client.get_configuration(height).params, sites, reader.genesis.metric_name)

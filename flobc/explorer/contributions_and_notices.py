@@ -23,9 +23,10 @@ MAX_ACCOUNTS = 100_000
 class IndexedSites:
     """Sums an index's blocks for the table of sites. It reads each block once, so pages stay cheap on a long chain."""
 
-    def __init__(self, index: Index, sites: Sequence[SiteNodes]) -> None:
+    def __init__(self, index: Index, sites: Sequence[SiteNodes], metric: str) -> None:
         self._index = index
         self._sites = sites
+        self._metric = metric
         self._lock = threading.Lock()
         self._totals = SiteTotals()
         self._beginnings = index.beginnings
@@ -41,7 +42,7 @@ class IndexedSites:
             rows = self._index.select("SELECT figures FROM signs WHERE height > ? ORDER BY height", self._totals.height)
             for row in rows:
                 self._totals.add(BlockFigures(**json.loads(row["figures"])))
-            return self._totals.build_table(params, self._sites)
+            return self._totals.build_table(params, self._sites, self._metric)
 
 
 def read_notices(index: Index, table: SiteTable | None) -> list[Notice]:

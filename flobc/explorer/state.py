@@ -167,7 +167,7 @@ class Explorer:
         """The curves of training, with title and unit."""
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
-        self._sites = IndexedSites(self.index, annotations.sites)
+        self._sites = IndexedSites(self.index, annotations.sites, name)
         self.follower = Indexer(reader, self.index)
         self._client = reader.light_client
         self.verification = Verification(reader, meter)

@@ -84,7 +84,7 @@ class ModelReport:
         trainers = [SiteNodes(f"trainer {short_id(key)}", key, None) for key in self.history.trained]
         sites = trainers if self.study is None else build_annotations(self.study).sites
         changed = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
-        return self.history.totals.build_table((changed or self.genesis).params, sites)
+        return self.history.totals.build_table((changed or self.genesis).params, sites, self.genesis.metric_name)
 
 
 def write_blocks(reader: ChainReader, height: int, path: Path) -> None:

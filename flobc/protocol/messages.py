@@ -13,6 +13,7 @@ import hashlib
 from typing import Any, ClassVar, TypeVar
 
 from flobc.errors import RemoteProtocolError
+from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.configuration import Plan
 from flobc.protocol.encoding import (
     I32,
@@ -214,6 +215,7 @@ class Measurement:
     - ``scores``: for each scored update, its cosine with the validator's reference, in 1e-6.
     - ``novelties``: the part of each score that the chain's last step does not explain. No decision depends on it.
     - ``constant``: the loss of a constant answer, like ``parent``, or 0 if the task has none.
+    - ``metric``: the chain's metric of ``model``, in 1e-6, or ``NO_METRIC``. No decision depends on it (ROUND-18).
     """
 
     parent: U32
@@ -221,6 +223,7 @@ class Measurement:
     scores: tuple[I32, ...] = ()
     novelties: tuple[I32, ...] = ()
     constant: U32 = 0
+    metric: I64 = NO_METRIC
 
 
 @dataclasses.dataclass(frozen=True)

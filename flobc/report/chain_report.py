@@ -148,7 +148,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         epsilons=compute_spending(state),
         virtual_ms=_load_virtual_times(path),
         sites=load_site_tests(annotations.run),
-        site_table=watch.build_table(),
+        site_table=watch.build_table(genesis.metric_name),
         masks=load_masks(annotations.run),
     )
 

@@ -216,15 +216,15 @@ class RunResult:
     @property
     def site_table(self) -> SiteTable | None:
         """The part of ``sites`` that the blocks certify, as an object; None if the trainers are no sites."""
-        return self._watch.build_table()
+        return self._watch.build_table(self.state.genesis.metric_name)
 
     @cached_property
     def sites(self) -> list[Row]:
         """One row per site: its ``site_tests``, and what the blocks say about it (`flobc docs site-table`).
 
         If the trainers are sites, rows have ``size``, ``is_size_agreed``, ``share``, ``size_share``,
-        ``validation_loss``, ``is_known_to_differ``, ``finding`` and the key ``trainer``. A site without test examples
-        has 0 ``examples``, and NaN as its loss and metrics.
+        ``validation_loss``, ``validation_metric``, ``is_known_to_differ``, ``finding`` and the key ``trainer``. A site
+        without test examples has 0 ``examples``, and NaN as its loss and metrics.
         """
         rows = {row["site"]: row for row in self.site_tests}
         untested = {"examples": 0, **dict.fromkeys(self.tests[max(self.tests)].values, math.nan)}

@@ -143,6 +143,7 @@ def _require_passes(walk: _Walk, decisions: int) -> None:
             walk.skip(DIGEST_BYTES + 2 * 4)
             skip_list()  # the scores
             skip_list()  # the novelties
+            walk.skip(4 + 8)  # the loss of a constant answer, and the metric
 
 
 DEFAULT_TIMEOUTS = Timeouts()

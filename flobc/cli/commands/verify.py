@@ -83,7 +83,8 @@ def verify(
             _require_consented(study, segment)
             if sites and segment.height > totals.height:
                 totals.catch_up(segment, segment.height)
-                table = totals.build_table(segment.light_client.get_configuration(segment.height).params, sites)
+                params = segment.light_client.get_configuration(segment.height).params
+                table = totals.build_table(params, sites, segment.genesis.metric_name)
 
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:

@@ -93,6 +93,7 @@ export function readPass(hex) {
     rows.push({ backstop, validator: reader.digest(), losses: [reader.f32(), reader.f32()] });
     reader.skipList(4); // scores
     reader.skipList(4); // novelties
+    reader.take(4 + 8); // the loss of a constant answer, and the metric
   }
   return reader.end(rows);
 }

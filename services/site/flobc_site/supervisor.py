@@ -170,7 +170,7 @@ class Supervisor:
                 self._watch.catch_up(chain.light_client, chain.block, chain.height)
                 notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
             self._notices = list_sentences(notices, self._annotations)
-            self._report(site_table=self._watch.build_table())
+            self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
 
     def _list_problems(self) -> tuple[str, ...]:
         if "trainer" not in self._roles:
