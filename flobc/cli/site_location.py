@@ -103,6 +103,9 @@ def find_study(overview: Overview, name: str) -> StudyView:
     """Return the study with this name. **Raises** UsageError if the site knows none."""
     study = overview.find_study(name)
     if study is None:
+        for other in overview.other_versions:
+            if other.name == name:
+                raise DataError(f"The study {name} cannot be read, because {other}; use the release that proposed it.")
         names = [study.name for study in overview.studies]
         raise UsageError(f"{overview.name} knows no study {name!r}{suggest(name, names)} See: flobc study show")
     return study

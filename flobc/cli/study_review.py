@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from flobc.cli.output import show_text
+from flobc.config.run_parameters import describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
@@ -22,6 +23,7 @@ from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.params import PICO
 from flobc.protocol.quorum import get_fault_tolerance
+from flobc.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.site.overview import DatasetView, Overview, StudyView
 from flobc.studies.consent import compute_trainer_budget
 from flobc.studies.policy import FEWEST_EXAMPLES
@@ -71,6 +73,9 @@ def describe_review(review: Review) -> dict[str, Any]:
         "min_sites": proposal.min_sites,
         "min_validators": proposal.min_validators,
         "deadline_s": proposal.deadline_s,
+        "sizes": proposal.sizes,
+        "approved_sizes": review.study.approved_sizes,
+        "known_to_differ": list(proposal.known_to_differ),
         "task": genesis.task,
         "code": genesis.code.hex() or None,
         "sources": _list_sources(proposal),
@@ -99,11 +104,58 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     yield "rounds", str(proposal.rounds)
     yield "training", _join(_list_training(proposal))
     yield "rules", _join(describe_params(proposal.genesis.params))
-    if proposal.sizes:
-        yield "agreed sizes", _join(proposal.sizes)
+    yield from show_weights(review.study)
     yield "privacy", _show_privacy(review)
     yield from _show_readers(review)
     yield from (("caution", sentence) for sentence in _list_cautions(review))
+    yield from (("caution", sentence) for sentence in compare_with_claims(proposal.sizes, view.claims))
+    if note := describe_site_scores(proposal.genesis.params, len(_list_validators(review))):
+        yield "note", note
+
+
+def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
+    """Yield what decides each site's weight, as names and values."""
+    proposal = study.proposal
+    weight_by = proposal.genesis.params.weights.weight_by
+    if weight_by == "examples":
+        yield from _show_sizes(study)
+    elif weight_by == "claims":
+        yield "sizes", "not used; each site's own claim counts in full, so one false claim can control the model"
+    else:
+        yield "sizes", "not used; all sites weigh the same"
+    if proposal.known_to_differ:
+        yield (
+            "known to differ",
+            (
+                f"{', '.join(proposal.known_to_differ)}; such a site keeps its weight however low its scores are, so "
+                "scores do not protect the model from its mistakes or attacks"
+            ),
+        )
+
+
+def _show_sizes(study: ProposedStudy) -> Iterator[tuple[str, str]]:
+    proposal = study.proposal
+    sizes = {name: proposal.sizes.get(name, 0) for name in proposal.sites}
+    approved = study.approved_sizes
+    if proposal.sizes:
+        meaning = "; these are the shares of the weight if all take part at equal trust" if all(sizes.values()) else ""
+        yield "agreed sizes", show_shares(sizes) + meaning
+    if changed := {name: approved.get(name, "none") for name in sizes if sizes[name] != approved.get(name, 0)}:
+        yield "caution", f"the proposer has changed sizes; the members approved {_join(changed)}"
+    if claiming := [name for name in sizes if not sizes[name]]:
+        limit = "the median, and as the smallest agreed size" if proposal.sizes else "the median"
+        yield (
+            "no agreed size",
+            (f"{', '.join(claiming)}; a claim counts at most as {limit}, so a large site weighs too little"),
+        )
+    if set(claiming) - approved.keys():
+        yield (
+            "to approve sizes",
+            (
+                f"a site runs flobc site card DIR --size {proposal.dataset}=N, and the members approve the card "
+                "(`flobc docs sites sizes`)"
+            ),
+        )
 
 
 def show_progress(review: Review) -> Iterator[tuple[str, str]]:
@@ -167,6 +219,7 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "min_validators": proposal.min_validators,
         "rounds": proposal.rounds,
         "sizes": _join(proposal.sizes) or "none",
+        "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
         **_list_training(proposal),
         **describe_params(proposal.genesis.params),
     }
@@ -251,6 +304,9 @@ def _list_cautions(review: Review) -> Iterator[str]:
         yield f"the site downloads {review.study.pretrained} from the hub, where its author can change it"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
+    for name, size in proposal.sizes.items():
+        if len(proposal.sizes) == len(proposal.sites) > 1 and 2 * size > sum(proposal.sizes.values()):
+            yield f"{name} has most of the weight, so it can control the model, and the models resemble its updates"
     if proposal.min_validators == 1:
         yield "a single validator may be left to decide alone"
     count = len(_list_validators(review))

@@ -198,3 +198,15 @@ def describe_fault_tolerance(validators: int) -> str | None:
         return None
     subject = "1 validator tolerates" if validators == 1 else f"{validators} validators tolerate"
     return f"{subject} no failure: if a validator stops or lies, the chain stops. Use at least 4 to tolerate 1 failure."
+
+
+def describe_site_scores(params: ChainParams, validators: int) -> str | None:
+    """Return a note on what joint scoring cannot do if the validators are so few sites, else None (JOINT-7)."""
+    if params.scoring.mode != "joint" or not validators or get_fault_tolerance(validators):
+        return None
+    if validators < 3:
+        return "with fewer than 3 sites that validate, scores protect nobody, because a site can approve its own update"
+    return (
+        "with 3 sites that validate, an update needs a good score from a second one, so an honest site with unusual "
+        "data can lose weight unless it is known to differ"
+    )

@@ -243,6 +243,16 @@ def count_groups(path: Path, data_options: DataOptions) -> int:
     return 0 if groups is None else len(np.unique(groups))
 
 
+def count_examples(path: Path) -> int:
+    """Return the number of rows or images in all parts of the data. **Raises** DataError for any other kind of data."""
+    if (pictures := _list_pictures(path, DataOptions())) is not None:
+        return len(pictures)
+    if is_arrow(path) or all(file.suffix.lower() in TABLES for file in list_files(path)):
+        return len(read_tables(path))
+    splits = load_own(path, DataOptions()).splits
+    return len(splits.train) + len(splits.validation) + len(splits.test)
+
+
 def list_files(path: Path) -> list[Path]:
     """Return the tables or arrays in a folder, or the path itself if it is a file. **Raises** DataError."""
     if not path.exists():

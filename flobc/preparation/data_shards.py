@@ -11,7 +11,8 @@ from weakref import WeakValueDictionary
 import numpy as np
 import numpy.typing as npt
 
-from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
+from flobc.config.value_types import NO_TRAINERS
 from flobc.data.partitioning import (
     BY_LABELS,
     BY_SITE,
@@ -123,6 +124,17 @@ class Shards:
             return None
         by_class = [task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes]
         return [float(np.average(by_class, weights=row)) for row in counts]
+
+
+def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards) -> list[str]:
+    """Return the sentences of ``Shards.describe``, and what it means for scores that the nodes are sites."""
+    notes = shards.describe(task)
+    if settings.known_to_differ != NO_TRAINERS:
+        notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
+    are_sites = settings.validator_partition in (BY_SITE, "groups")
+    if are_sites and (note := describe_site_scores(settings.params, settings.validators)):
+        notes.append(note)
+    return notes
 
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:

@@ -38,7 +38,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.device import set_device
-from flobc.preparation.data_shards import Shards, build_shards, find_source
+from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
 from flobc.preparation.resolve import describe_settings, end_at
 from flobc.preparation.stored_encoding import record_data, restore_encoding
@@ -136,7 +136,7 @@ def run_chain(
     validation = shards.validators[0] if shards.splits is None else shards.splits.validation
     probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
     observer = observer or Observer()
-    observer.on_data(shards.describe(task))
+    observer.on_data(list_data_notes(settings, task, shards))
     prepared = prepare_run(settings, task, shards, root)
     workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]

@@ -13,7 +13,7 @@ from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
-from flobc.preparation.data_shards import Shards, build_shards
+from flobc.preparation.data_shards import Shards, build_shards, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.resolve import fit_to_model
 from flobc.protocol.best_model import get_monitored
@@ -88,7 +88,7 @@ def run_simulation(
     task = task or get_task(settings.task)
     observer = observer or Observer()
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
-    observer.on_data(shards.describe(task))
+    observer.on_data(list_data_notes(settings, task, shards))
     prepared = prepare_chain(simulation, task, shards)
     get_monitored(prepared.genesis, simulation.settings.monitor)  # refuses before anything is written
     uses_processes = named and workers > 1 and gains_from_processes(simulation, task, shards)

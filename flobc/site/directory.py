@@ -28,7 +28,7 @@ from flobc.errors import DataError, UsageError
 from flobc.ports.sites import QUEUES
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.studies.consent import SiteState
-from flobc.studies.documents import decode_document, encode_document, explaining
+from flobc.studies.documents import decode_document, encode_document, explaining, validate_names
 from flobc.studies.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
 from flobc.studies.policy import SitePolicy, parse_policy
 
@@ -106,16 +106,23 @@ class SiteDirectory:
 
 
 def create_site(
-    root: Path, name: str, address: str, datasets: Mapping[str, str], slots: int, standing: Iterable[str] = ()
+    root: Path,
+    name: str,
+    address: str,
+    datasets: Mapping[str, str],
+    slots: int,
+    standing: Iterable[str] = (),
+    *,
+    sizes: Mapping[str, int] | None = None,
 ) -> Card:
     """Write a new site's directory, and return its card. ``standing`` has the ``code`` of each rule of consent.
 
-    **Raises** UsageError, and then writes nothing.
+    ``datasets`` are the paths by name, and ``sizes`` are for the card. **Raises** UsageError, and then writes nothing.
     """
     require_new(root)
     seed = secrets.token_bytes(SEED_BYTES)
     keys = SiteSecrets(name, Identity.from_seed(seed), create_tls_key())
-    card = create_card(keys, address, tuple(datasets))
+    card = create_card(keys, address, {**dict.fromkeys(datasets, 0), **(sizes or {})})
     rules = ", ".join(f"{{code: {code}}}" for code in standing)
     # In quotes, because Helm would read a name such as "no" as a truth value.
     listed = "".join(_DATASET.format(name=_quote(key), path=_quote(datasets[key]), rules=rules) for key in datasets)
@@ -133,9 +140,14 @@ def _quote(text: str) -> str:
     return json.dumps(text, ensure_ascii=False)
 
 
-def create_card(keys: SiteSecrets, address: str, datasets: tuple[str, ...]) -> Card:
-    """Return a site's card with a new certificate. **Raises** UsageError if a name or the address is invalid."""
+def create_card(keys: SiteSecrets, address: str, sizes: Mapping[str, int]) -> Card:
+    """Return a site's card with a new certificate. ``sizes`` has every data set, with 0 if it states no size.
+
+    **Raises** UsageError if a name or the address is invalid.
+    """
+    datasets = [f"{name}={size}" if size else name for name, size in sizes.items()]
     with explaining("The site cannot have this card"):
+        validate_names(*sizes)
         certificate = create_certificate(keys.tls_key, keys.name, address, datetime.now(UTC))
         return build_card(keys.identity, keys.name, certificate, address, datasets)
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from flobc.ops.doctor import CheckResult
+from flobc.site.dataset_sizes import compare_with_data
 from flobc.site.overview import Overview, StudyView
 
 
-def examine_site(overview: Overview, now_s: int) -> Iterator[CheckResult]:
-    """Yield what is wrong with a site and its studies, and what waits for its steward."""
+def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> Iterator[CheckResult]:
+    """Yield what is wrong with a site and its studies, and what waits for its steward. ``root`` is its directory."""
     if not overview.is_running(now_s):
         yield CheckResult("problem", "site", f"{overview.name} does not run; start it with flobc site run.")
         return
@@ -22,6 +24,8 @@ def examine_site(overview: Overview, now_s: int) -> Iterator[CheckResult]:
     if overview.ignored:
         counts = ", ".join(f"{count} {defect}" for defect, count in sorted(overview.ignored.items()))
         yield CheckResult("warning", "board", f"records without effect: {counts}.")
+    for sentence in compare_with_data(root, overview):
+        yield CheckResult("warning", "sizes", sentence)
     if overview.changes:
         yield CheckResult("warning", "members", "a change waits for approvals.", "flobc federation show")
     for study in overview.studies:

@@ -17,6 +17,7 @@ from flobc.studies.consent import Participation, Site, SiteState, compute_spent,
 from flobc.studies.federation import FederationFile, FederationVersion
 from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy
+from flobc.studies.records import OtherVersion
 
 OVERVIEW = "overview.json"
 PROPOSALS = "proposals"
@@ -54,6 +55,7 @@ class StudyView(_Model):
         reason: Why the study was cancelled.
         sites: The answer of each invited site. That of this site is from its own state.
         epsilon_after: The data set's epsilon if this site consented, or None without noise or after its answer.
+        claims: The number of training examples that each site claims in the newest block that this site has read.
         is_reviewed: Whether a steward of this site has approved the study's code.
         progress: What the study's supervisor reports, or why it failed.
         files: The paths of the results, below the study's folder in ``RESULTS``.
@@ -70,6 +72,7 @@ class StudyView(_Model):
     chain: bytes | None = None
     validators: tuple[str, ...] = ()
     epsilon_after: float | None = None
+    claims: dict[str, int] = {}
     is_reviewed: bool = False
     progress: Progress | None = None
     files: tuple[str, ...] = ()
@@ -105,6 +108,7 @@ class Overview(_Model):
         time_s: When the site wrote this, in seconds since 1970, or 0 after it has stopped.
         has_board: Whether the site has read the board to its end.
         obstacle: Why the site can consent to nothing at present.
+        other_versions: The studies that this release cannot read.
         ignored: How many records of the board had each defect.
         answers: For each queue's newest requests by name, why each was refused, or an empty text.
         problems: Sentences about all that the site's operator must fix.
@@ -119,6 +123,7 @@ class Overview(_Model):
     obstacle: str | None
     datasets: dict[str, DatasetView]
     studies: tuple[StudyView, ...]
+    other_versions: tuple[OtherVersion, ...] = ()
     changes: tuple[PendingChange, ...]
     ignored: dict[str, int]
     answers: dict[Queue, dict[str, str]]
@@ -165,10 +170,17 @@ def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[P
     """
     studies = {study.id: BoardStudy(study) for study in own if study.id not in board.studies} | dict(board.studies)
     for item in state.participations:
-        if item.proof is not None and (item.study not in studies or studies[item.study].started is None):
+        is_hidden = item.study not in studies or studies[item.study].started is None
+        if item.proof is not None and is_hidden and not item.other_version:
             started = read_proof(item.proof)
             studies[item.study] = BoardStudy(started.proposed, started=started)
     return [_describe_study(site, state, study) for study in studies.values()]
+
+
+def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, ...]:
+    """Return the studies of other protocol versions that the site or the board knows (STUDY-16)."""
+    own = {item.study: other for item in state.participations if (other := item.other_version)}
+    return tuple({**own, **board.other_versions}.values())
 
 
 def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyView:

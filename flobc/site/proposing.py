@@ -30,6 +30,7 @@ class Terms:
     """What a proposal says beside its task and settings. ``Proposal`` has the meanings.
 
     Without ``sites``, all members with the data set are invited. The minima default to those of standing consent.
+    ``sizes`` replace the approved sizes of the sites that they name. With None, the study has no agreed sizes.
     """
 
     name: str
@@ -39,7 +40,8 @@ class Terms:
     sites: tuple[str, ...] = ()
     min_sites: int | None = None
     min_validators: int | None = None
-    sizes: Mapping[str, int] = field(default_factory=dict)
+    sizes: Mapping[str, int] | None = field(default_factory=dict)
+    known_to_differ: tuple[str, ...] = ()
 
 
 def build_proposal(
@@ -77,11 +79,13 @@ def build_proposal(
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(name)
         files = {} if code is None else code.read_files()
+    sites = tuple(card.name for card in invited)
+    approved = version.get_sizes(terms.dataset, sites) if genesis.params.weights.weight_by == "examples" else {}
     return Proposal(
         version=compute_digest(version),
         name=terms.name,
         purpose=terms.purpose,
-        sites=tuple(card.name for card in invited),
+        sites=sites,
         dataset=terms.dataset,
         rounds=settings.rounds,
         min_sites=min_sites,
@@ -92,14 +96,15 @@ def build_proposal(
         files=files,
         requirements=() if code is None else code.requirements,
         schema=schema,
-        sizes=dict(terms.sizes),
+        sizes={} if terms.sizes is None else {**approved, **terms.sizes},
+        known_to_differ=terms.known_to_differ,
     )
 
 
 def _choose_sites(version: FederationVersion, terms: Terms) -> list[Card]:
-    cards = {card.name: card for card in version.cards if terms.dataset in card.datasets}
+    cards = {card.name: card for card in version.cards if terms.dataset in card.sizes}
     if not cards:
-        known = sorted({name for card in version.cards for name in card.datasets})
+        known = sorted({name for card in version.cards for name in card.sizes})
         raise UsageError(
             f"No member has a data set {terms.dataset!r}{suggest(terms.dataset, known)} See: flobc federation show"
         )

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
 from flobc.protocol.encoding import decode
-from flobc.studies.documents import require, validate_text
+from flobc.studies.documents import require, validate_names, validate_text
 from flobc.studies.federation import Change, FederationFile, has_quorum, validate_change
 from flobc.studies.proof import StartedStudy, describe_shortage, read_consent, read_start
 from flobc.studies.proposals import ProposedStudy, read_proposal
@@ -20,10 +20,12 @@ from flobc.studies.records import (
     MAX_RECORD_BYTES,
     BoardRecord,
     Consent,
+    OtherVersion,
     Proposal,
     Start,
     Status,
     decode_body,
+    find_other_version,
     verify_record,
 )
 
@@ -56,6 +58,7 @@ class Board:
 
     Attributes:
         studies: The studies by id, oldest first.
+        other_versions: The studies of other protocol versions by id. Answers to them have no effect (STUDY-16).
         approvals: The next version that each member approves, by site key.
         seen: The digests of the accepted records.
         ignored: How many records had each defect.
@@ -64,6 +67,7 @@ class Board:
 
     federation: FederationFile
     studies: Mapping[bytes, BoardStudy] = field(default_factory=dict)
+    other_versions: Mapping[bytes, OtherVersion] = field(default_factory=dict)
     approvals: Mapping[bytes, Change] = field(default_factory=dict)
     seen: frozenset[bytes] = frozenset()
     ignored: Mapping[Defect, int] = field(default_factory=dict)
@@ -92,8 +96,7 @@ def apply_record(board: Board, data: bytes) -> Board:
             return _ignore(board, "replayed", "the board already has the record")
         if record.kind not in _KINDS:
             return _ignore(board, "malformed", "the record is of an unknown kind")
-        cls, apply = _KINDS[record.kind]
-        after = apply(board, record, decode(cls, record.body))
+        after = _apply_body(board, record)
     except RemoteProtocolError as error:
         return _ignore(board, "malformed", str(error))
     except UsageError as error:
@@ -111,6 +114,17 @@ def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Status | None:
     if shortage := describe_shortage(proposed, {name: decode_body(Consent, item) for name, item in records.items()}):
         return Status(proposed.id, "failed", shortage)
     return Start(proposed.id, tuple(sorted(records.values(), key=lambda record: record.site)))
+
+
+def _apply_body(board: Board, record: BoardRecord) -> Board:
+    if other := find_other_version(record):
+        validate_names(other.name)
+        return replace(board, other_versions={**board.other_versions, record.digest: other})
+    cls, apply = _KINDS[record.kind]
+    body = decode(cls, record.body)
+    if isinstance(body, Consent | Start | Status) and body.study in board.other_versions:
+        return board
+    return apply(board, record, body)
 
 
 def _ignore(board: Board, defect: Defect, problem: str) -> Board:

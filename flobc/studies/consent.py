@@ -27,7 +27,15 @@ from flobc.studies.federation import FederationFile
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import StartedStudy, StudyProof, build_proof, read_proof
 from flobc.studies.proposals import ProposedStudy
-from flobc.studies.records import BoardRecord, Consent, Status, decode_body, sign_record
+from flobc.studies.records import (
+    BoardRecord,
+    Consent,
+    OtherVersion,
+    Status,
+    decode_body,
+    find_other_version,
+    sign_record,
+)
 
 START_WITHIN_S = 24 * 3600
 """An unused consent expires so long after the deadline. This outlasts a night in which a site is offline."""
@@ -67,6 +75,11 @@ class Participation:
     end: Status | None = None
     has_crashed: bool = False
     finished_s: U64 = 0
+
+    @property
+    def other_version(self) -> OtherVersion | None:
+        """None unless the study has started here under another protocol version, so that ``proof`` is unreadable."""
+        return None if self.proof is None else find_other_version(self.proof.proposal)
 
 
 @dataclass(frozen=True)
@@ -168,7 +181,9 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     if board.federation.versions[: len(known)] == known:
         state = replace(state, federation=board.federation)
     for item in state.participations:
-        if item.proof is None and item.end is None:
+        if item.end is None and (other := item.other_version or board.other_versions.get(item.study)):
+            state = _set(state, _end(item, Status(item.study, "failed", str(other))))
+        elif item.proof is None and item.end is None:
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
     if has_forgotten(state, board):
         return state

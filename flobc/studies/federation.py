@@ -32,12 +32,17 @@ MAX_MEMBERS = 256
 CERTIFICATE_LIFETIME = timedelta(days=3650)
 """A new certificate needs a new version of the federation. Members revoke one by removing its card."""
 _ADDRESS = re.compile(r"(?:[a-z0-9.-]{1,253}|\[[0-9a-f:]{2,39}\]):([1-9][0-9]{0,4})")
+_DATASET = re.compile(r"[^=]*(=[1-9][0-9]{0,15})?")
 _KAFKA = re.compile(rf"(?:(ssl|sasl_plaintext|sasl_ssl)://)?({_ADDRESS.pattern}(?:,{_ADDRESS.pattern})*)")
 
 
 @dataclass(frozen=True)
 class Card(Signable):
-    """What a site publishes about itself: ``certificate`` is for TLS, as PEM; ``address`` is HOST:PORT or empty."""
+    """What a site publishes about itself: ``certificate`` is for TLS, as PEM; ``address`` is HOST:PORT or empty.
+
+    Each of the ``datasets`` is NAME, or NAME=SIZE with its number of examples. A size is only the site's own word until
+    the members approve a version with this card (STUDY-15).
+    """
 
     name: str
     key: Key
@@ -45,6 +50,11 @@ class Card(Signable):
     address: str
     datasets: tuple[str, ...]
     signature: Signature = UNSIGNED
+
+    @property
+    def sizes(self) -> dict[str, int]:
+        """The size of each data set of a valid card by its name, or 0 if the card states none."""
+        return {name: int(size or 0) for name, _, size in (entry.partition("=") for entry in self.datasets)}
 
 
 @dataclass(frozen=True)
@@ -69,6 +79,10 @@ class FederationVersion:
         if (card := self.find_card(key)) is None:
             raise DataError(f"the key {key.hex()[:12]} belongs to no member of {self.name}")
         return card
+
+    def get_sizes(self, dataset: str, sites: Collection[str]) -> dict[str, int]:
+        """Return the approved sizes of a data set by site, for those of ``sites`` that have one (STUDY-15)."""
+        return {card.name: size for card in self.cards if card.name in sites and (size := card.sizes.get(dataset))}
 
 
 @dataclass(frozen=True)
@@ -176,7 +190,10 @@ def build_card(identity: Identity, name: str, certificate: str, address: str, da
 
 def validate_card(card: Card) -> None:
     """Check a card's fields and signature (STUDY-1). **Raises** DataError."""
-    validate_names(card.name, *card.datasets)
+    validate_names(card.name)
+    require(all(map(_DATASET.fullmatch, card.datasets)), f"a size on the card of {card.name} is no positive number")
+    require(len(card.sizes) == len(card.datasets), f"the card of {card.name} lists a data set twice")
+    validate_names(*card.sizes)
     is_signed = verify_signature(card.key, tagged("Card", card.covered), card.signature)
     require(is_signed, f"the card of {card.name} was changed after it was signed")
     _validate_address(card.name, card.address)

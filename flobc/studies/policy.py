@@ -47,7 +47,10 @@ class Rule(FileModel):
             ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
             and (is_reviewed if self.code == "approved-before" else not (proposal.files or study.pretrained))
             and params.payloads == "encrypted"
-            and not proposal.sizes  # with one huge size, the public models would reveal that site's updates
+            # With one huge size, a site would control the model, and the public models would reveal its updates.
+            and proposal.sizes == study.approved_sizes
+            and params.weights.weight_by != "claims"
+            and not proposal.known_to_differ
             and proposal.min_sites >= self.min_sites
             and proposal.min_validators >= self.min_validators
             and (reads_all or (training.steps or 0) * training.batch_size >= self.min_examples)

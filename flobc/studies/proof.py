@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import Signature, encode
 from flobc.protocol.genesis import Genesis, validate_genesis, validate_keys
-from flobc.protocol.params import set_sizes
+from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.studies.documents import require
 from flobc.studies.federation import FederationFile, validate_federation
 from flobc.studies.proposals import ProposedStudy, read_proposal
@@ -93,10 +93,11 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
     shortage = describe_shortage(study, consents)
     require(shortage is None, str(shortage))
     sizes = {consent.trainer: study.proposal.sizes.get(name, 0) for name, consent in consents.items()}
+    differing = (consent.trainer for name, consent in consents.items() if name in study.proposal.known_to_differ)
     genesis = replace(
         study.proposal.genesis,
         salt=record.digest,
-        params=set_sizes(study.proposal.genesis.params, sizes),
+        params=set_known_to_differ(set_sizes(study.proposal.genesis.params, sizes), differing),
         trainers=tuple(sorted(consent.trainer for consent in consents.values())),
         validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
     )

@@ -12,7 +12,7 @@ from flobc.data.task_uri import BALANCED, PREFIX, is_pretrained, parse_data_name
 from flobc.errors import PACKAGES
 from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import set_sizes
+from flobc.protocol.params import is_trust_by_evidence, omit_agreements, set_sizes
 from flobc.studies.documents import require, validate_names, validate_text
 from flobc.studies.federation import FederationFile, FederationVersion
 from flobc.studies.records import BoardRecord, Proposal, decode_body, verify_record
@@ -49,6 +49,11 @@ class ProposedStudy:
         return self.version.get_card(self.record.site).name
 
     @property
+    def approved_sizes(self) -> dict[str, int]:
+        """The sizes that the members have approved, by invited site. The proposal may have others."""
+        return self.version.get_sizes(self.proposal.dataset, self.proposal.sites)
+
+    @property
     def pretrained(self) -> str | None:
         """The name of the model that a task without code downloads, if any. Its author can be anyone."""
         kind, _, rest = self.proposal.genesis.task.partition(":")
@@ -66,6 +71,7 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     validate_text("the purpose", proposal.purpose)
     require(proposal.rounds, "a study needs at least one round")
     _validate_sites(proposal, version)
+    _validate_agreements(proposal)
     _validate_rules(proposal, version)
     _validate_files(proposal)
     _validate_task(proposal)
@@ -75,7 +81,7 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
 def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
     sites = proposal.sites
     require(list(sites) == sorted(set(sites)), "the invited sites must be distinct and sorted")
-    cards = {card.name: card for card in version.cards if proposal.dataset in card.datasets}
+    cards = {card.name: card for card in version.cards if proposal.dataset in card.sizes}
     for name in sites:
         require(name in cards, f"{name} is no member with the data set {proposal.dataset}")
     require(1 <= proposal.min_sites <= len(sites), f"the minimum of sites must be from 1 to the {len(sites)} invited")
@@ -85,10 +91,24 @@ def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
     )
 
 
+def _validate_agreements(proposal: Proposal) -> None:
+    params = proposal.genesis.params
+    require(proposal.sizes.keys() <= set(proposal.sites), "only invited sites can have an agreed size")
+    require(all(proposal.sizes.values()), "an agreed size cannot be 0")
+    require(not proposal.sizes or params.weights.weight_by == "examples", "agreed sizes need --weight-by examples")
+    differing = proposal.known_to_differ
+    require(set(differing) <= set(proposal.sites), "only invited sites can be known to differ")
+    require(list(differing) == sorted(set(differing)), "the sites that are known to differ must be distinct and sorted")
+    require(
+        not differing or is_trust_by_evidence(params),
+        "sites can be known to differ only with --scoring joint and --trust penalty",
+    )
+
+
 def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     genesis = proposal.genesis
     params = genesis.params
-    has_keys = genesis.trainers or genesis.validators or params.weights.sizes or params.admission.operator
+    has_keys = genesis.trainers or genesis.validators or params != omit_agreements(params) or params.admission.operator
     require(not has_keys and params.admission.mode == "allowlist", "only sites that consent may be members of a study")
     counts_sites = params.sync.scheme == "bsp" and params.sync.min_updates == proposal.min_sites
     require(counts_sites, "a study needs the scheme bsp, with its minimum of sites as min_updates")
@@ -96,7 +116,6 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
         not list(list_plugin_rules(params)), "a study cannot have plug-in rules, because stewards would not see them"
     )
     invited = {card.name: card.key for card in version.cards if card.name in proposal.sites}
-    require(proposal.sizes.keys() <= invited.keys(), "only invited sites can have an agreed size")
     sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
     trainers = tuple(sorted(invited.values()))
     validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=(_ANY_VALIDATOR,)))

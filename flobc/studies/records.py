@@ -8,9 +8,10 @@ from functools import cached_property
 from typing import Literal, TypeVar
 
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, tagged
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, find_end, tagged
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, verify_signature
+from flobc.protocol.versions import PROTOCOL_VERSION, has_other_version
 from flobc.studies.documents import require
 from flobc.studies.federation import UNSIGNED, Change
 
@@ -35,7 +36,23 @@ class BoardRecord(Signable):
 
 
 @dataclass(frozen=True)
-class Proposal:
+class _ProposalHead:
+    """The fields before a proposal's genesis. They are the same in every protocol version."""
+
+    version: Digest
+    name: str
+    purpose: str
+    sites: tuple[str, ...]
+    dataset: str
+    rounds: U32
+    min_sites: U16
+    min_validators: U16
+    deadline_s: U64
+    seed: U64
+
+
+@dataclass(frozen=True)
+class Proposal(_ProposalHead):
     """All that would run at the invited sites.
 
     Attributes:
@@ -50,23 +67,15 @@ class Proposal:
         requirements: The lines of the code's requirements.
         schema: The content of the schema that the task names, or no bytes.
         sizes: The agreed numbers of examples, by site. Other sites only claim theirs (spec/WEIGHTS.md).
+        known_to_differ: The sorted names of the sites whose low scores cost no trust (TRUST-25).
     """
 
-    version: Digest
-    name: str
-    purpose: str
-    sites: tuple[str, ...]
-    dataset: str
-    rounds: U32
-    min_sites: U16
-    min_validators: U16
-    deadline_s: U64
-    seed: U64
     genesis: Genesis
     files: dict[str, bytes]
     requirements: tuple[str, ...] = ()
     schema: bytes = b""
     sizes: dict[str, U64] = field(default_factory=dict)
+    known_to_differ: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -121,9 +130,35 @@ def verify_record(record: BoardRecord, federation: bytes) -> bool:
     return record.federation == federation and verify_signature(record.site, signed, record.signature)
 
 
+@dataclass(frozen=True)
+class OtherVersion:
+    """What can be read of a proposal of another protocol version: the study's ``name``, and that ``version``."""
+
+    name: str
+    version: int
+
+    def __str__(self) -> str:
+        return f"it has protocol version {self.version}, but this release of FLoBC has version {PROTOCOL_VERSION}"
+
+
+def find_other_version(record: BoardRecord) -> OtherVersion | None:
+    """Return None unless the record is a proposal of another protocol version (STUDY-16)."""
+    if record.kind != Proposal.__name__:
+        return None
+    try:
+        end = find_end(_ProposalHead, record.body, 0)
+    except RemoteProtocolError:
+        return None
+    version = record.body[end : end + 2]
+    if not has_other_version(version):
+        return None
+    return OtherVersion(decode(_ProposalHead, record.body[:end]).name, int.from_bytes(version, "big"))
+
+
 def decode_body(cls: type[Body], record: BoardRecord) -> Body:
     """Return a record's body. **Raises** DataError if it is no ``cls``."""
     require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
+    require((other := find_other_version(record)) is None, str(other))
     try:
         return decode(cls, record.body)
     except RemoteProtocolError as error:

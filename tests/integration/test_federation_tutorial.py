@@ -98,6 +98,17 @@ def test_the_steward_saw_the_code_and_the_columns(tutorial):
     assert re.search(r"predicts +failure\nreads +age, weight", outputs["flobc study approve failure --dir lyon"])
 
 
+def test_the_studies_have_the_sizes_on_the_cards(tutorial):
+    """STUDY-15."""
+    sites, _, _ = tutorial
+    approved = sites.ask("flobc federation show liver.json")["sizes"]["patients"]
+    study = sites.ask("flobc study show failure --dir london")
+    assert study["sizes"] == approved
+    assert sorted(approved) == SITES
+    assert len(study["claims"]) >= 3
+    assert all(0.4 < claim / approved[name] < 0.8 for name, claim in study["claims"].items())
+
+
 def test_the_model_ranks_the_patients_of_another_hospital(tutorial):
     sites, _, _ = tutorial
     (results,) = sites.ask("flobc model evaluate failure/model --data hospitals/Munich.csv")["sites"]

@@ -54,7 +54,7 @@ def doctor(
         if kafka or redis or ledger or genesis_path or rounds:
             raise UsageError("A site knows its servers; give only --dir or --release.")
         with SiteLocation(root, release).open() as client:
-            results: Iterable[CheckResult] = list(examine_site(read_overview(client), int(time.time())))
+            results: Iterable[CheckResult] = list(examine_site(read_overview(client), int(time.time()), root))
     else:
         target = read_target(root, kafka, redis, ledger, genesis_path)
         results = examine(dataclasses.replace(target, rounds=rounds or target.rounds))

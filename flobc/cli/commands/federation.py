@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.export import writing
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console, Table
+from flobc.cli.release_location import ReleaseLocation
 from flobc.cli.shared_options import FILE, NAME
 from flobc.cli.site_location import SiteLocation, ask_site, read_overview, read_running, site_options
 from flobc.cli.study_review import SHORT_DIGEST, SHORT_DIGITS
@@ -19,10 +21,18 @@ from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.quorum import get_quorum
+from flobc.site.dataset_sizes import show_shares
 from flobc.site.directory import load_document
 from flobc.site.overview import Overview, PendingChange
 from flobc.studies.documents import encode_document, explaining
-from flobc.studies.federation import Card, FederationVersion, build_federation_file, build_next_version
+from flobc.studies.federation import (
+    Card,
+    FederationFile,
+    FederationVersion,
+    build_federation_file,
+    build_next_version,
+    validate_federation,
+)
 
 _KAFKA = text("an address such as sasl_ssl://HOST:PORT", metavar="ADDRESS")
 
@@ -54,11 +64,14 @@ def new(
     with writing(out):
         write_atomically(out, [encode_document(made)])
     names = [card.name for card in made.first.cards]
+    sizes = "".join(f"The {title}: {shown}. " for title, shown in _show_sizes(made.first))
     hint = (
-        f"Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the phone. Each then runs: "
+        f"{sizes}Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the phone. Each "
+        f"checks the members and their sizes with: flobc federation show {out.name}   It approves them with: "
         f"flobc site run DIR --federation {out.name} --id ID"
     )
-    console.answer({"file": str(out), "id": made.id.hex(), "members": names}, made.id.hex(), hint=hint)
+    data = {"file": str(out), "id": made.id.hex(), "members": names, "sizes": _list_sizes(made.first)}
+    console.answer(data, made.id.hex(), hint=hint)
 
 
 def _read_authority(path: Path) -> str:
@@ -72,9 +85,21 @@ def _read_authority(path: Path) -> str:
 
 
 @federation.command(example="federation show --dir south")
+@argument("file", FILE, required=False)
 @site_options
-def show(location: SiteLocation, console: Console) -> None:
-    """Show the members, and the changes that wait for approvals."""
+def show(file: Path | None, location: SiteLocation, console: Console) -> None:
+    """Show the members, the sizes of their data sets, and the changes that wait for approvals.
+
+    With FILE, show a federation's file. Check its sizes before you run a site with its id, which approves them.
+    """
+    if file is not None:
+        if location != SiteLocation(None, ReleaseLocation()):
+            raise UsageError("A federation's file needs no site; give either the file, or --dir or --release.")
+        known = load_document(FederationFile, file)
+        with explaining(f"{file.name} cannot be used", "ask the founder for a copy"):
+            validate_federation(known, known.id)
+        _print_federation(known, (), console)
+        return
     with location.open() as client:
         overview = read_overview(client)
     if not overview.is_running(int(time.time())):
@@ -110,7 +135,8 @@ def change(add: tuple[Path, ...], remove: tuple[str, ...], location: SiteLocatio
 def approve(digest: str, location: SiteLocation, console: Console) -> None:
     """Approve the change of members that flobc federation show lists with DIGEST.
 
-    First ask a new member, over a channel that you trust, whether the key shown there is its own.
+    First ask a new member, over a channel that you trust, whether the key shown there is its own. Check each
+    new size too, because it sets the weight of its site in all later studies.
     """
     with location.open() as client:
         changes = read_running(client).changes
@@ -123,21 +149,26 @@ def approve(digest: str, location: SiteLocation, console: Console) -> None:
 
 
 def _print_members(overview: Overview, console: Console) -> None:
-    known = overview.federation
+    _print_federation(overview.federation, overview.changes, console)
+
+
+def _print_federation(known: FederationFile, pending: Iterable[PendingChange], console: Console) -> None:
     current = known.newest
-    changes = [_describe_change(current, item) for item in overview.changes]
+    changes = [_describe_change(current, item) for item in pending]
     data = {
         "name": current.name,
         "id": known.id.hex(),
         "version": len(known.versions),
         "kafka": current.kafka,
         "members": [
-            {"name": card.name, "key": card.key.hex(), "address": card.address or None, "datasets": list(card.datasets)}
+            {"name": card.name, "key": card.key.hex(), "address": card.address or None, "datasets": list(card.sizes)}
             for card in current.cards
         ],
+        "sizes": _list_sizes(current),
         "changes": changes,
     }
     fields = [(name, data[name]) for name in ("name", "id", "version", "kafka")]
+    fields += _show_sizes(current)
     for item in changes:
         approvals = f"approved by {', '.join(item['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
         fields.append((f"change {item['digest'][:SHORT_DIGITS]}", f"{'; '.join(item['effects'])}; {approvals}"))
@@ -145,9 +176,22 @@ def _print_members(overview: Overview, console: Console) -> None:
     console.answer(data, fields, _build_table(current), hint)
 
 
+def _list_sizes(version: FederationVersion) -> dict[str, dict[str, int]]:
+    """Return the sizes by data set and site. A site that states none has 0."""
+    sizes: dict[str, dict[str, int]] = {}
+    for card in version.cards:
+        for name, size in card.sizes.items():
+            sizes.setdefault(name, {})[card.name] = size
+    return sizes
+
+
+def _show_sizes(version: FederationVersion) -> Iterator[tuple[str, str]]:
+    return ((f"sizes of {name}", show_shares(sizes)) for name, sizes in _list_sizes(version).items())
+
+
 def _build_table(version: FederationVersion) -> Table:
     rows = [
-        (card.name, ", ".join(card.datasets) or "-", card.address or "-", card.key.hex()[:SHORT_DIGITS])
+        (card.name, ", ".join(card.sizes) or "-", card.address or "-", card.key.hex()[:SHORT_DIGITS])
         for card in version.cards
     ]
     return ("member", "data sets", "validates at", "key"), rows
@@ -162,5 +206,9 @@ def _describe_change(current: FederationVersion, change: PendingChange) -> dict[
         if (old := before.get(card.name)) != card:
             verb = "adds" if old is None else "renews the card of" if old.key == card.key else "REPLACES THE KEY of"
             details = f"key {card.key.hex()[:SHORT_DIGITS]}, address {card.address or 'none'}"
-            effects.append(f"{verb} {card.name} ({details}, data sets {', '.join(card.datasets) or 'none'})")
+            effects.append(f"{verb} {card.name} ({details}, data sets {', '.join(card.sizes) or 'none'})")
+    old_sizes = _list_sizes(current)
+    for name, sizes in _list_sizes(version).items():
+        if sizes != old_sizes.get(name) and any((*sizes.values(), *old_sizes.get(name, {}).values())):
+            effects.append(f"the sizes of {name} become {show_shares(sizes)}")
     return {"digest": compute_digest(version).hex(), "effects": effects, "approved_by": list(change.approvers)}

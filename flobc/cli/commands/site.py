@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 import click
@@ -12,8 +13,9 @@ from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.shared_options import ADDRESS, DIR, NAME
 from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
-from flobc.config.value_types import choice, digest, expand_path, path, text, whole
+from flobc.config.value_types import NO_SIZES, choice, digest, expand_path, path, text, whole
 from flobc.errors import UsageError
+from flobc.site.dataset_sizes import is_far, measure_size
 from flobc.site.directory import (
     SECRETS,
     SiteDirectory,
@@ -24,13 +26,20 @@ from flobc.site.directory import (
     save_card,
 )
 from flobc.site.requests import RestoreAccount
-from flobc.studies.federation import Card
+from flobc.studies.documents import explaining
+from flobc.studies.federation import Card, validate_card
 
 _CLAIM = "claim:"
 """The beginning of a data set's path on Kubernetes."""
 _STANDING = {"without-code": "none", "approved-before": "approved-before"}
 """The ``code`` of the rule for each value of ``--approve``."""
 _DATASET = text("a data set as NAME=PATH", metavar="DATASET")
+_size_option = option(
+    "--size",
+    text("a size as NAME=N or NAME=none", metavar="SIZE"),
+    "NAME=N or NAME=none: a data set's number of examples on the card; repeatable (default: counted, and rounded)",
+    multiple=True,
+)
 
 
 @click.group(cls=Group)
@@ -41,6 +50,7 @@ def site() -> None:
 @site.command(example="site init south --dataset patients=patients.csv --address south.example.org:7000")
 @argument("name", NAME)
 @option("--dataset", _DATASET, "NAME=PATH, or NAME=claim:VOLUME on Kubernetes; repeatable", "datasets", multiple=True)
+@_size_option
 @option("--address", ADDRESS, "where other sites reach this one; without it, the site only trains")
 @option("--slots", whole(1, 1000), "number of studies at once; each uses one port, from that of --address", default=2)
 @option("--approve", choice(*_STANDING), "studies to which the site consents by itself; repeatable", multiple=True)
@@ -48,6 +58,7 @@ def site() -> None:
 def init(
     name: str,
     datasets: tuple[str, ...],
+    size: tuple[str, ...],
     address: str | None,
     slots: int,
     approve: tuple[str, ...],
@@ -59,10 +70,44 @@ def init(
     paths = dict(map(_read_dataset, datasets))
     if len(paths) < len(datasets):
         raise UsageError("Two data sets have the same name; give each --dataset its own.")
-    card = create_site(root, name, address or "", paths, slots, (_STANDING[word] for word in approve))
+    sizes = _choose_sizes({key: Path(value) for key, value in paths.items()}, {}, size, console)
+    card = create_site(root, name, address or "", paths, slots, (_STANDING[word] for word in approve), sizes=sizes)
     path = get_card_path(root, name)
+    _say_sizes(root, sizes, console)
     hint = f"Send {path} to the federation's founder. Keep {root / SECRETS} secret, and a copy of it in a safe place."
-    console.answer({"directory": str(root), "card": str(path), "key": card.key.hex()}, str(path), hint=hint)
+    console.answer(
+        {"directory": str(root), "card": str(path), "key": card.key.hex(), "sizes": sizes}, str(path), hint=hint
+    )
+
+
+def _choose_sizes(
+    paths: Mapping[str, Path], known: Mapping[str, int], given: Iterable[str], console: Console
+) -> dict[str, int]:
+    """Return each data set's size for the card, or 0: that of ``--size``, or else the ``known``, or else its count."""
+    stated = dict(known)
+    for name, _, value in (item.partition("=") for item in given):
+        if name not in paths:
+            raise UsageError(
+                f"--size names {name!r}, which is no data set of this site; write for example patients=1200."
+            )
+        stated[name] = 0 if value == NO_SIZES else whole(1, 10**15).read(f"The size of {name}", value)
+    sizes = {}
+    for name, location in paths.items():
+        measured = 0 if stated.get(name) == 0 else measure_size(location)
+        sizes[name] = stated.get(name, measured)
+        if is_far(sizes[name], measured):
+            console.warn(f"{name} has about {measured} examples, but the card states {sizes[name]}; check --size.")
+    return sizes
+
+
+def _say_sizes(root: Path, sizes: Mapping[str, int], console: Console) -> None:
+    for name, size in sizes.items():
+        stated = (
+            f"tells all members that {name} has about {size} examples"
+            if size
+            else f"has no size for {name}, so studies may give this site too little weight"
+        )
+        console.say(f"The card {stated}. To change that: flobc site card {root} --size {name}=N")
 
 
 def _read_dataset(given: str) -> tuple[str, str]:
@@ -94,17 +139,30 @@ def run(root: Path, file: Path, expected: bytes, metrics: str | None, console: C
 
 @site.command(example="site card south")
 @argument("root", DIR)
+@_size_option
 @option("--address", ADDRESS, "another address, or none (default: as before)")
-def card(root: Path, address: str | None, console: Console) -> None:
-    """Write a new card for the site in DIR, with the data sets of its policy and a new certificate."""
+def card(root: Path, size: tuple[str, ...], address: str | None, console: Console) -> None:
+    """Write a new card for the site in DIR, with the data sets of its policy and a new certificate.
+
+    Without --size, sizes stay as they are. A new data set is counted, unless it has a privacy budget.
+    """
     directory = SiteDirectory(root)
     keys = directory.load_secrets()
     path = get_card_path(root, keys.name)
-    if address is None:
-        address = load_document(Card, path).address
-    save_card(root, create_card(keys, "" if address == "none" else address, tuple(directory.load_policy().datasets)))
+    datasets = directory.load_policy().datasets
+    known = {name: 0 for name, dataset in datasets.items() if dataset.epsilon is not None}
+    if address is None or path.exists():
+        before = load_document(Card, path)
+        with explaining(f"{path} cannot be renewed", "delete it, and give --address"):
+            validate_card(before)
+        address = address or before.address
+        known |= before.sizes
+    paths = {name: root / Path(dataset.path).expanduser() for name, dataset in datasets.items()}
+    sizes = _choose_sizes(paths, known, size, console)
+    save_card(root, create_card(keys, "" if address == "none" else address, sizes))
+    _say_sizes(root, sizes, console)
     hint = f"The card counts once the members approve it: flobc federation change --add {path}"
-    console.answer({"card": str(path)}, str(path), hint=hint)
+    console.answer({"card": str(path), "sizes": sizes}, str(path), hint=hint)
 
 
 @site.command("restore-account", example="site restore-account --dir south")

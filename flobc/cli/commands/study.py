@@ -39,13 +39,15 @@ from flobc.cli.study_review import (
     show_code,
     show_progress,
     show_terms,
+    show_weights,
 )
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.value_types import duration, text, whole
+from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, text, whole
 from flobc.data.party_files import new_directory, require_new
 from flobc.data.task_uri import TaskUri, is_inside
 from flobc.errors import DataError, UsageError
 from flobc.ports.sites import SiteClient
+from flobc.site.dataset_sizes import compare_with_data
 from flobc.site.overview import RESULTS, Overview, StudyView
 from flobc.site.proposal_disclosure import find_sample
 from flobc.site.proposing import Terms, build_proposal
@@ -81,7 +83,9 @@ def study() -> None:
     """Propose a study, review it, answer it, and get its model."""
 
 
-def _read_terms(name: str, sites: str | None, sizes: str | None, answer_within: int, **terms: Any) -> Terms:
+def _read_terms(
+    name: str, sites: str | None, sizes: str | None, known_to_differ: str | None, answer_within: int, **terms: Any
+) -> Terms:
     with explaining("The study cannot be proposed"):
         validate_names(name)
         validate_text("its purpose", terms["purpose"])
@@ -90,7 +94,10 @@ def _read_terms(name: str, sites: str | None, sizes: str | None, answer_within: 
         name=name,
         deadline_s=int(time.time()) + answer_within // 1000,
         sites=tuple(sites.split(",")) if sites else (),
-        sizes={site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs},
+        known_to_differ=() if known_to_differ in (None, NO_TRAINERS) else tuple(str(known_to_differ).split(",")),
+        sizes=None
+        if sizes == NO_SIZES
+        else {site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs},
         **terms,
     )
 
@@ -98,7 +105,7 @@ def _read_terms(name: str, sites: str | None, sizes: str | None, answer_within: 
 _terms_options = bundle(
     "terms",
     _read_terms,
-    ("name", "dataset", "purpose", "sites", "min_sites", "min_validators", "sizes", "answer_within"),
+    ("name", "dataset", "purpose", "sites", "min_sites", "min_validators", "sizes", "known_to_differ", "answer_within"),
     argument("name", NAME),
     option("--dataset", _DATASET, "the name of the sites' data set", required=True, section=_TERMS),
     option("--purpose", _SENTENCE, "what the study is for, in a sentence for stewards", required=True, section=_TERMS),
@@ -107,7 +114,18 @@ _terms_options = bundle(
     ),
     option("--min-sites", whole(1, 256), "fewest sites of the study, and of each round (default: 3)", section=_TERMS),
     option("--min-validators", whole(1, 256), "fewest sites that also validate (default: 2)", section=_TERMS),
-    option("--sizes", text("sizes", metavar="SIZES"), "agreed numbers of examples, as SITE=N,SITE=N", section=_TERMS),
+    option(
+        "--sizes",
+        text("sizes", metavar="SIZES"),
+        "other numbers of examples than the approved ones, as SITE=N,SITE=N, or none; this needs every steward",
+        section=_TERMS,
+    ),
+    option(
+        "--known-to-differ",
+        names("NAMES", "sites' names"),
+        "sites whose low scores cost no trust, because their data is known to differ; this needs every steward",
+        section=_TERMS,
+    ),
     option(
         "--answer-within",
         duration(1000),
@@ -155,7 +173,10 @@ def propose(
         sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
         sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
         proposal = build_proposal(overview.federation.newest, terms, chosen, {**given, "rounds": rounds}, sample)
-        view = find_study(ask_site(client, proposal), terms.name)
+        overview = ask_site(client, proposal)
+        view = find_study(overview, terms.name)
+        for title, value in show_weights(read_study(client, overview, view)):
+            console.say(f"{title}: {value}")
     hint = (
         f"Proposed to {', '.join(proposal.sites)}. Each steward reviews it with: flobc study approve {view.name}   "
         f"Follow it with: flobc study show {view.name}"
@@ -191,6 +212,8 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
             console.warn(f"The site {overview.name} does not run, so this may be out of date.")
         for problem in overview.problems:
             console.warn(problem)
+        if name is None or _is_waiting(overview, find_study(overview, name)):
+            _warn_of_sizes(location, overview, console)
         if name is None:
             _print_studies(overview, console)
             return
@@ -201,6 +224,11 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
     _print_review(review, is_whole=code)
     if _is_waiting(overview, review.view):
         console.say(f"Consent with: flobc study approve {name} --digest {review.view.digest.hex()[:SHORT_DIGITS]}")
+
+
+def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:
+    for sentence in compare_with_data(location.root, overview):
+        console.warn(sentence)
 
 
 def _read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:
@@ -246,6 +274,7 @@ def _print_studies(overview: Overview, console: Console) -> None:
         fields.append((f"data set {name}", f"{spent}; {budget}; {consent}"))
     if overview.obstacle is not None:
         fields.append(("no consent now", overview.obstacle))
+    fields += ((f"study {other.name}", f"not shown, because {other}") for other in overview.other_versions)
     if overview.ignored:
         fields.append(("ignored records", ", ".join(f"{count} {defect}" for defect, count in overview.ignored.items())))
     rows = [
@@ -267,6 +296,7 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
         overview = read_running(client)
         view = find_study(overview, name)
         _require_part(overview, view, "cannot consent to")
+        _warn_of_sizes(location, overview, console)
         if digest is None:
             _confirm(_read_review(client, overview, view), console)
         elif not view.digest.hex().startswith(digest):

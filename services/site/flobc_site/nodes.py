@@ -102,6 +102,9 @@ class StudyNodes:
         for name, item in known.items():
             if item.end and name not in started and not (self._directory.studies / name).exists():
                 continue
+            if item.other_version:
+                self._remove_unreadable(item, is_started=name in started)
+                continue
             run = self._find_run(item, now_s)
             busy = {self._runs[other].consent.slot for other in started if other in self._runs}
             try:
@@ -130,6 +133,13 @@ class StudyNodes:
         for name in started:
             self._runner.stop(name)
         return not started
+
+    def _remove_unreadable(self, item: Participation, *, is_started: bool) -> None:
+        """Stop a study of another protocol version, and delete its keys once it has ended (STUDY-16)."""
+        if is_started:
+            self._runner.stop(item.name)
+        elif item.end:
+            StudyFolder(self._directory.studies / item.name).remove(self._directory.logs / item.name)
 
     def _find_run(self, item: Participation, now_s: int) -> _Run:
         if item.name not in self._runs:

@@ -22,6 +22,7 @@ from functools import partial
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.prometheus import Metrics
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import lock_directory
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
@@ -40,9 +41,12 @@ from flobc.site.overview import (
     describe_changes,
     describe_datasets,
     describe_studies,
+    list_other_versions,
 )
 from flobc.site.requests import Approve, Cancel, Decline, Request, RestoreAccount, decode_request
+from flobc.site.study_folder import CHAIN
 from flobc.studies.board import Board, apply_record, build_board, conclude_proposal
+from flobc.studies.chain_study import read_claims
 from flobc.studies.consent import (
     Site,
     SiteState,
@@ -58,8 +62,9 @@ from flobc.studies.consent import (
 from flobc.studies.documents import explaining, require
 from flobc.studies.federation import FederationFile, FederationVersion, approve_version, get_expiry, validate_federation
 from flobc.studies.policy import SitePolicy
+from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy, read_proposal
-from flobc.studies.records import BoardRecord, RecordBody, Status, sign_record
+from flobc.studies.records import BoardRecord, RecordBody, Status, find_other_version, sign_record
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
 from flobc_site.nodes import StudyNodes
 
@@ -261,13 +266,15 @@ class SiteService:
 
     def _load_proposal(self, digest: bytes) -> ProposedStudy:
         """Return a study from the site's own files, so that Kafka's operator cannot prevent a withdrawal."""
+        return read_proposal(self._state.federation, self._load_record(digest))
+
+    def _load_record(self, digest: bytes) -> BoardRecord:
         item = self._state.find(digest)
         try:
             path = self._directory.public / PROPOSALS / digest.hex()
-            record = item.proof.proposal if item and item.proof else decode(BoardRecord, path.read_bytes())
+            return item.proof.proposal if item and item.proof else decode(BoardRecord, path.read_bytes())
         except (FileNotFoundError, RemoteProtocolError) as error:
             raise DataError(f"the site knows no study with the digest {digest.hex()[:12]}") from error
-        return read_proposal(self._state.federation, record)
 
     def _describe(self, site: Site, board: Board | None, now_s: int) -> Overview:
         state = self._state
@@ -275,7 +282,8 @@ class SiteService:
         inputs = (site.policy, state, board)
         if inputs != self._views[0]:
             pending = (item.study for item in state.participations if item.proof is None and item.end is None)
-            views = describe_studies(site, state, known, map(self._load_proposal, pending))
+            readable = (study for study in pending if not find_other_version(self._load_record(study)))
+            views = map(self._add_claims, describe_studies(site, state, known, map(self._load_proposal, readable)))
             self._views = (inputs, list(map(self._add_files, views)))
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
         return Overview(
@@ -288,11 +296,22 @@ class SiteService:
             obstacle=find_obstacle(site, state, known),
             datasets=describe_datasets(site, state),
             studies=tuple(map(self._add_progress, self._views[1])),
+            other_versions=list_other_versions(state, known),
             changes=describe_changes(known),
             ignored={str(defect): count for defect, count in known.ignored.items()},
             answers=self._answers,
             problems=(*self._list_problems(known, now_s), *self._problems, *self._nodes.problems),
         )
+
+    def _add_claims(self, view: StudyView) -> StudyView:
+        item = self._state.find(view.digest)
+        if item is None or item.proof is None or not item.finished_s:
+            return view
+        try:
+            with closing(open_chain(self._directory.public / RESULTS / view.name / CHAIN)) as reader:
+                return view.model_copy(update={"claims": read_claims(read_proof(item.proof), reader)})
+        except (FlobcError, OSError):  # the operator may have moved the results
+            return view
 
     def _add_files(self, view: StudyView) -> StudyView:
         item = self._state.find(view.digest)
@@ -304,7 +323,11 @@ class SiteService:
 
     def _add_progress(self, view: StudyView) -> StudyView:
         progress = self._nodes.get_progress(view.name, view.digest)
-        return view if progress is None else view.model_copy(update={"progress": progress})
+        return (
+            view
+            if progress is None
+            else view.model_copy(update={"progress": progress, "claims": view.claims or progress.claims})
+        )
 
     def _list_problems(self, board: Board, now_s: int) -> Iterator[str]:
         version = self._state.federation.newest
@@ -319,7 +342,7 @@ class SiteService:
         if card is None:
             yield f"The site is no member of {version.name}; a member adds its card with: flobc federation change"
             return
-        if unlisted := sorted(self._policy.datasets.keys() - set(card.datasets)):
+        if unlisted := sorted(self._policy.datasets.keys() - card.sizes.keys()):
             yield f"No study can use {', '.join(unlisted)}, because the site's card lacks it; run: flobc site card"
         if get_expiry(card) < datetime.fromtimestamp(now_s, UTC) + _RENEW_BEFORE:
             yield f"The site's certificate ends on {get_expiry(card):%Y-%m-%d}; renew it with: flobc site card"
@@ -356,6 +379,8 @@ class SiteService:
             news |= {
                 f"the board has {defect} records, which are ignored": logging.WARNING for defect in overview.ignored
             }
+            for other in overview.other_versions:
+                news[f"the site takes no part in the study {other.name}, because {other}"] = logging.INFO
             for view in overview.studies:
                 own = view.sites.get(overview.name)
                 part = f"; here {own}" if own else ""

@@ -5,14 +5,17 @@ import random
 import re
 import shlex
 import stat
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from flobc.cli.main import main
+from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.site.requests import Approve
 from flobc.studies.proposals import SCHEMA
-from tests.support.memory_sites import memory_sites
-from tests.support.studies import CODE
+from tests.support.memory_sites import STANDING, memory_sites
+from tests.support.studies import CODE, GENESIS, NAMES
 from tests.support.waiting import wait_until
 
 EXAMPLE = (Path(__file__).parents[3] / "examples" / "numpy_task.py").read_text()
@@ -71,7 +74,7 @@ def test_a_card_is_public_and_has_no_path(flobc, tmp_path):
     assert (after["key"], after["address"], after["datasets"]) == (
         before["key"],
         before["address"],
-        ["genomes", "patients"],
+        ["genomes", "patients=200"],
     )
 
 
@@ -83,6 +86,8 @@ def test_a_card_is_public_and_has_no_path(flobc, tmp_path):
         ("site init south --dataset patients", "lacks the name or the path"),
         ("site init south --dataset patients=missing.csv", "There is no file or folder"),
         ("site init south --dataset a=. --dataset a=.", "the same name"),
+        ("site init south --size patients=5", "no data set of this site"),
+        ("site init south --dataset a=. --size a=0", "The size of a must be"),
         ("site init south --address south", "is not HOST:PORT"),
         ("site run south --federation f.json --id " + "0" * 64, "create a site with"),
         ("federation new f missing.card --kafka k:1", "Cannot read"),
@@ -166,6 +171,9 @@ def test_reviewing_and_approving_runs_no_code(flobc, tmp_path):
         ("--min-sites 5", "only 4 sites are invited"),
         ("--min-validators 5", "the minimum of validators"),
         ("--sizes nowhere=5", "only invited sites"),
+        ("--sizes north=5 --preset fedavg", "need --weight-by examples"),
+        ("--known-to-differ nowhere", "only invited sites can be known to differ"),
+        ("--known-to-differ north --scoring none", "only with --scoring joint"),
         ("--sizes north", "The size of north must be"),
         ("--label relapse", "has no effect on the task"),
         ("--majority-ratio 50%", "has no effect"),
@@ -211,3 +219,84 @@ def test_three_of_four_members_admit_a_fifth(flobc, sites):
         assert len(json.loads(flobc(f"federation approve {digest} --dir {name} --json"))["members"]) == members
     assert "nothing would change" in flobc("federation change --add centre/centre.card --dir south", code=2)
     assert "has no member 'nowhere'" in flobc("federation change --remove nowhere --dir south", code=2)
+
+
+def test_members_see_rounded_sizes_before_they_accept_the_id(flobc):
+    """STUDY-15."""
+    Path("table.csv").write_text("age,relapse\n" + "60,yes\n" * 204)
+    assert "has about 200 examples" in flobc("site init north --dataset patients=table.csv")
+    assert "but the card states 600" in flobc("site init south --dataset patients=table.csv --size patients=600")
+    assert "no size for patients" in flobc("site init west --dataset patients=table.csv --size patients=none")
+    for command in ("federation new f north/north.card south/south.card --kafka k:1", "federation show f.json"):
+        assert "north 200 (25.0%), south 600 (75.0%)" in flobc(command)
+    Path("west/other.csv").write_text(Path("table.csv").read_text())
+    with Path("west/site.yaml").open("a") as policy:
+        policy.write("  open: {path: ../table.csv}\n  private: {path: other.csv, epsilon: 3}\n")
+    assert json.loads(flobc("site card west --json"))["sizes"] == {"patients": 0, "open": 200, "private": 0}
+
+
+def test_sizes_count_once_the_members_approve_them(flobc, sites):
+    """STUDY-9, STUDY-15."""
+    for name, size in zip(NAMES, (100, 200, 600, 100), strict=True):
+        flobc(f"site card {name} --size patients={size}")
+    change = "federation change " + " ".join(f"--add {name}/{name}.card" for name in NAMES)
+    shares = "east 100 (10.0%), north 200 (20.0%), south 600 (60.0%), west 100 (10.0%)"
+    assert f"the sizes of patients become {shares}" in flobc(f"{change} --dir south")
+    assert "flobc site card DIR --size patients=N" in flobc(f"study propose early synthetic {TERMS}")
+    assert json.loads(show(flobc, sites, "early", "--json"))["sizes"] == {}
+    for name in ("east", "north"):
+        flobc(f"{change} --dir {name}")
+    sites["east"].set_policy(STANDING)
+    for name, option, words in (
+        ("larger", "--sizes north=9000", "the members approved north 200"),
+        ("claimed", "--sizes none", "a claim counts at most as the median"),
+        ("plain", "--preset fedavg", "one false claim can control the model"),
+        ("differing", "--known-to-differ west", "west; such a site keeps its weight"),
+        ("two", "--sites north,south", "scores protect nobody"),
+        ("three", "--sites north,south,west", "a good score from a second one"),
+        ("usual", "", shares),
+    ):
+        flobc(f"study propose {name} synthetic {option} {TERMS}")
+        assert words in show(flobc, sites, name)
+    wait_until(lambda: sites["east"].overview.find_study("usual") is not None)
+    views = sites["east"].overview.studies
+    assert [view.name for view in views if str(view.sites.get("east")) == "consented"] == ["usual"]
+    write_table()
+    Path("south/site.yaml").write_text("datasets: {patients: {path: ../table.csv}}")
+    wait_until(lambda: "table.csv" in sites["south"].overview.model_dump_json())
+    for command in ("study show usual", "doctor"):
+        assert "about 200 examples here, but its approved size is 600" in flobc(f"{command} --dir south")
+
+
+def test_a_site_that_trains_on_far_fewer_examples_than_agreed_is_named(flobc, tmp_path):
+    with memory_sites(tmp_path) as sites:
+        digest = sites.propose(sizes=dict.fromkeys(NAMES, 1000))
+        for site in sites.values():
+            site.submit(Approve(digest))
+        sites.settle()
+        sites["south"].report(claims={"east": 60, "north": 600, "west": 6000})
+        sites.step()
+        assert re.findall(r"(\w+) reports \d+ training", flobc("study show relapse --dir south")) == ["east", "west"]
+
+
+def test_studies_of_another_protocol_version_are_named_and_hide_nothing(flobc, tmp_path, monkeypatch):
+    """STUDY-16."""
+    with memory_sites(tmp_path, STANDING) as sites:
+        sites.propose()
+        south = sites["south"]
+        assert south.ask(Approve(sites.propose("waiting", files=CODE))) == ""
+        assert list(south.runner.running) == ["relapse"]
+        for site in sites.values():
+            site.stop()
+        for module in ("protocol.versions", "protocol.genesis", "studies.records"):
+            monkeypatch.setattr(f"flobc.{module}.PROTOCOL_VERSION", PROTOCOL_VERSION + 1)
+        for site in sites.values():
+            site.start()
+        sites.settle()
+        sites.propose("newer", genesis=replace(GENESIS, version=PROTOCOL_VERSION + 1))
+        assert list(south.runner.running) == ["newer"]
+        assert (south.overview.problems, south.overview.ignored, south.overview.obstacle) == ((), {}, None)
+        assert not (south.root / "studies" / "relapse").exists()
+        words = f"protocol version {PROTOCOL_VERSION}, but this release of FLoBC has version {PROTOCOL_VERSION + 1}"
+        assert flobc("study show --dir south").count(words) == 2
+        assert words in flobc("study show relapse --dir south", code=2)

@@ -190,6 +190,22 @@ def test_a_run_agrees_on_the_sizes_of_its_shards_and_resumes(tmp_path: Path, cap
     )
 
 
+@pytest.mark.parametrize(
+    ("keywords", "sizes"),
+    [
+        ({}, "shards"),
+        ({"dp_epsilon": 3}, "shards"),
+        ({"sizes": "none"}, "none"),
+        ({"partition": "quantity:0.5"}, "none"),
+        ({"preset": "fedavg"}, "none"),
+        ({"weight_by": "equal"}, "none"),
+        ({"trainers": MAX_AGREED_SIZES + 1}, "none"),
+    ],
+)
+def test_sites_agree_on_their_true_sizes_by_default(keywords, sizes):
+    assert resolve_keywords(**{"task": TASK, "partition": "groups", **keywords}).sizes == sizes
+
+
 def test_a_genesis_gives_each_size_to_its_trainer(tmp_path: Path, capsys: pytest.CaptureFixture[str]):
     made = call(
         capsys, "ops", "genesis", "--dir", tmp_path / "a", "--task", TASK, "--trainers", 3, "--sizes", "900,0,50"
@@ -217,11 +233,12 @@ def test_invalid_request_for_sizes(line, words, tmp_path, capsys, monkeypatch):
     assert not Path("chain").exists()
 
 
-def test_invalid_upgrade_of_a_release_that_changes_sizes(monkeypatch: pytest.MonkeyPatch):
+@pytest.mark.parametrize("flag", ["--sizes", "--known-to-differ"])
+def test_invalid_upgrade_of_a_release_that_changes_an_agreement(flag: str, monkeypatch: pytest.MonkeyPatch):
     """The Job has no trainer's key, so it could not tell to whom a size belongs."""
-    chain = SimpleNamespace(annotations={reconfiguration.OPTIONS: "--validators 4 --sizes 1,2"})
+    chain = SimpleNamespace(annotations={reconfiguration.OPTIONS: f"--validators 4 {flag} 1,2"})
     monkeypatch.setattr(reconfiguration, "NamespaceClient", lambda: SimpleNamespace(get=lambda *_: chain))
     monkeypatch.setenv("CHAIN", "chain")
     monkeypatch.setenv("AUTO_APPROVE", "true")
-    with pytest.raises(UsageError, match="flobc ops reconfigure propose --sizes"):
-        reconfiguration.approve_values(["--validators", "4", "--sizes=2,1"])
+    with pytest.raises(UsageError, match=f"flobc ops reconfigure propose {flag}"):
+        reconfiguration.approve_values(["--validators", "4", f"{flag}=3,1"])

@@ -159,3 +159,10 @@ def test_too_few_consents_end_a_proposal_at_its_deadline():
     assert conclude_proposal(sites.propose(build_proposal(), NAMES[:2]), DEADLINE_S - 1) is None
     assert sites.conclude().cancellation.endswith("lacks south, west")
     assert compute_spent(sites.states["east"].participations, "patients", 1e-5) == 0
+
+
+@pytest.mark.parametrize("datasets", [["a=0"], ["a=-1"], ["a=1=2"], ["a="], ["a=" + "9" * 17], ["a", "a=1"]])
+def test_invalid_size_on_a_card(datasets):
+    """STUDY-15."""
+    with pytest.raises(DataError, match="card of west"):
+        build_card(KEYS["west"], "west", build_certificate(), "", datasets)

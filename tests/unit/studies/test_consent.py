@@ -151,13 +151,30 @@ def test_a_board_cannot_bring_back_a_removed_member():
     assert not list_running(sites.states["south"])
 
 
-def test_agreed_sizes_need_a_steward_and_enter_the_genesis():
+def test_unapproved_sizes_need_a_steward_and_enter_the_genesis():
     """STUDY-6, STUDY-9."""
     sites = Sites("approve: [{code: none}]")
     assert not sites.propose(build_proposal("unseen", sizes={"north": 900})).consents
     sites.propose(build_proposal(sizes={"north": 900, "west": 5}), NAMES[:3])
     started = sites.conclude().started
     assert get_sizes(started.genesis.params) == {started.consents["north"].trainer: 900}
+
+
+def test_a_site_known_to_differ_needs_a_steward_and_enters_the_genesis():
+    """STUDY-6, STUDY-9."""
+    sites = Sites("approve: [{code: none}]")
+    sites.propose(build_proposal(known_to_differ=("north", "west")), NAMES[:3])
+    started = sites.conclude().started
+    assert started.genesis.params.scoring.known_to_differ == (started.consents["north"].trainer,)
+
+
+def test_claims_in_full_need_a_steward():
+    """STUDY-9."""
+    genesis = build_proposal().genesis
+    params = replace(genesis.params, weights=replace(genesis.params.weights, weight_by="claims"))
+    assert (
+        not Sites("approve: [{code: none}]").propose(build_proposal(genesis=replace(genesis, params=params))).consents
+    )
 
 
 def test_invalid_second_study_of_one_name():
