@@ -41,9 +41,8 @@ _LAG = 1 / 2
 """The model does not fit a site that lacks this part of the others' progress. Small sites lack a third by chance."""
 _LAG_WITH_LOST_SHARE = 1 / 5
 """The same for a site that also loses its share. Chance rarely causes both."""
-_FIRST_CLIP = 1 / 2
-"""A first update that is shortened below this factor is too long for a mere difference in the mix of classes."""
-
+_LONG_UPDATE = 4
+"""Times the others' length of a first update. Other classes give up to 3, and inputs ten times too large 5 to 16."""
 _LOSS_ONE = 1 << LOSS_UNIT_BITS
 
 Finding = Literal["misfit", "misfit_and_lost_share", "long_first_update", "small_share"]
@@ -62,7 +61,7 @@ class BlockFigures:
     Attributes:
         claims: The number of examples that each trainer claimed.
         shares: Each trainer's part of the block's step. They sum to 1, and there are none without a step.
-        clips: The factor by which each scored update was shortened, relative to the least shortened one.
+        norms: The length of each scored update, as its header states it.
         baselines: Each validator's loss of a constant answer, or of the parent's model if the task has none.
         losses: Each validator's loss of the block's model.
         metrics: Each validator's metric of it, if the block takes a step and the validator's data defines it.
@@ -71,7 +70,7 @@ class BlockFigures:
     height: int
     claims: Mapping[str, int]
     shares: Mapping[str, float]
-    clips: Mapping[str, float]
+    norms: Mapping[str, int]
     baselines: Mapping[str, float]
     losses: Mapping[str, float]
     metrics: Mapping[str, float]
@@ -81,14 +80,12 @@ def read_block_figures(block: Block) -> BlockFigures:
     """Return the figures of a certified block."""
     body = block.body
     total = sum(item.share for item in body.decisions)
-    # The backstop shortens only updates with a weight, so others would be no fair comparison.
-    longest = max((item.clip for item in body.decisions if item.share), default=0)
     measured = body.passes[-1].measurements if body.passes else {}
     return BlockFigures(
         height=block.height,
         claims={header.trainer.hex(): header.num_examples for header in body.headers},
         shares={item.trainer.hex(): item.share / total for item in body.decisions if item.share},
-        clips={item.trainer.hex(): item.clip / longest for item in body.decisions if item.is_scored and longest},
+        norms={body.headers[index].trainer.hex(): body.headers[index].norm for index in body.scored},
         baselines={key.hex(): read_loss(own.constant or own.parent) / _LOSS_ONE for key, own in measured.items()},
         losses={key.hex(): read_loss(own.model if total else own.parent) / _LOSS_ONE for key, own in measured.items()},
         metrics={
@@ -216,7 +213,7 @@ class SiteTotals:
         self._losses: Mapping[str, float] = {}
         self._metrics: Mapping[str, float] = {}
         self._baselines: Mapping[str, float] = {}
-        self._first_clips: Mapping[str, float] = {}
+        self._first_norms: Mapping[str, int] = {}
         self._recent: deque[BlockFigures] = deque(maxlen=WINDOW)
 
     def add(self, figures: BlockFigures) -> None:
@@ -233,7 +230,8 @@ class SiteTotals:
         self._losses = figures.losses if figures.shares else {**self._losses, **figures.losses}
         self._metrics = figures.metrics if figures.shares else self._metrics
         self._baselines = {**figures.baselines, **self._baselines}
-        self._first_clips = self._first_clips or figures.clips
+        if figures.height == 1:
+            self._first_norms = figures.norms
         self._recent.append(figures)
 
     def catch_up(self, reader: ChainReader, height: int) -> None:
@@ -278,11 +276,22 @@ class SiteTotals:
             has_lost = bool(recent) and statistics.fmean(recent) < _LOST_SHARE * size_share
             if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost else _LAG):
                 return "misfit_and_lost_share" if has_lost else "misfit"
-            # A model can learn to fit inputs in another unit. Later updates are also long if the others have converged.
-            if self._first == 1 and self._first_clips.get(trainer, 1) < _FIRST_CLIP:
+            if self._starts_long(trainer):
                 return "long_first_update"
         is_small = share is not None and share < SMALL_SHARE * size_share
         return "small_share" if is_small and len(self._recent) >= FEWEST_BLOCKS else None
+
+    def _starts_long(self, trainer: str) -> bool:
+        """Return whether a trainer's update in block 1 is far longer than the others.
+
+        This shows another unit even if the model learns to fit it. Later updates are also long if the other sites have
+        converged. An epoch over more examples has more steps, so a larger size explains a longer update.
+        """
+        usual = _find_usual(self._first_norms, trainer)
+        if not usual or trainer not in self._first_norms:
+            return False
+        larger = self._claims[trainer] / (_find_usual(self._claims, trainer) or 1)
+        return self._first_norms[trainer] > max(_LONG_UPDATE, larger) * usual
 
     def _keeps_lagging(self, validator: str, part: float) -> bool:
         """Return whether a validator lacks this part of the others' progress, now and in most recent blocks.
@@ -300,9 +309,9 @@ class SiteTotals:
         return is_repeated(sum(lags), len(lags)) and lags[-1]
 
 
-def _find_usual(losses: Mapping[str, float], validator: str) -> float | None:
-    """Return the median of the other validators' losses, or None if there are none."""
-    others = [loss for key, loss in losses.items() if key != validator]
+def _find_usual(values: Mapping[str, float], node: str) -> float | None:
+    """Return the median of the other nodes' values, or None if there are none."""
+    others = [value for key, value in values.items() if key != node]
     return statistics.median_high(others) if others else None
 
 

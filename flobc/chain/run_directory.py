@@ -12,6 +12,7 @@
     DIR/masks.json      a few test images of a segmentation, with their masks
     DIR/local/          what each trainer keeps for itself, if the task has such a state
     DIR/task.json       what a task that was given as an object computed when the run began
+    DIR/site_nodes.json the name, trainer and validator of each site, if the run has sites
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """
 

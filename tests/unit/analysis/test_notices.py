@@ -7,7 +7,6 @@ import json
 import logging
 import queue
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,8 +15,8 @@ from flobc import RunResult, run
 from flobc.analysis.absences import CAUSES
 from flobc.analysis.problem_notices import (
     _LEFT_OUT,
+    _SITE_DATA,
     _SMALL,
-    WINDOW,
     Notice,
     NoticeWatch,
     decode_symptoms,
@@ -27,8 +26,8 @@ from flobc.analysis.problem_notices import (
     read_notices,
     read_symptoms,
 )
+from flobc.analysis.site_table import WINDOW
 from flobc.chain.offchain_metadata import Annotations
-from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter
@@ -38,8 +37,6 @@ from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
-from tests.support.selection import slow_except
-from tests.support.simulations import simulate_text
 from tests.support.waiting import PATIENCE_S
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
@@ -124,13 +121,20 @@ def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResul
     assert decode_symptoms(encode_symptoms(signs)) == signs
 
 
-def test_a_repeated_backstop_is_not_blamed_on_trainers(honest: RunResult) -> None:
+def test_a_repeated_backstop_is_told_only_without_progress_and_blames_no_trainer(honest: RunResult) -> None:
     def stop(block: Block) -> Block:
         for item in block.body.decisions:
             block = change_decision(block, item.trainer, reason=Reason.BACKSTOP, share=0, weight=0)
         return dataclasses.replace(block, header=dataclasses.replace(block.header, backstop=Backstop.NO_STEP))
 
-    (sentence,) = list_sentences(find(honest, stop, blocks=4), Annotations())
+    def stall(block: Block) -> Block:
+        last = block.body.passes[-1]
+        measured = {key: dataclasses.replace(own, parent=own.constant) for key, own in last.measurements.items()}
+        passes = (dataclasses.replace(last, measurements=measured),)
+        return stop(dataclasses.replace(block, body=dataclasses.replace(block.body, passes=passes)))
+
+    assert find(honest, stop, blocks=4) == []
+    (sentence,) = list_sentences(find(honest, stall, blocks=4), Annotations())
     assert "cancelled the step in 4 of the last 6 rounds" in sentence
 
 
@@ -142,28 +146,6 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
             dataclasses.replace(honest.blocks[0], header=dataclasses.replace(honest.blocks[0].header, height=height))
         )
     assert not watch.list_notices()
-
-
-@pytest.mark.slow
-def test_validators_with_other_labels_are_noticed() -> None:
-    result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
-    (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
-    assert "or by chance once the model has converged" in message
-    assert "cannot tell different data from a lie" in message
-    assert "up to about 100% of it (--lone-validator)" in message
-
-
-@pytest.mark.parametrize("lie", slow_except(["inflation", "collusion"], "collusion"))
-def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
-    text = (
-        "run: {trainers: 6, validators: 4, rounds: 6, sync: bsp}\n"
-        f"attacks: {{trainers: ['label_flip@0.17'], validators: ['{lie}@0.25']}}\n"
-    )
-    genesis = simulate_text(text, workers=1, directory=tmp_path / "chain").state.genesis
-    watch = NoticeWatch(genesis.params)
-    watch.catch_up(LightClient(genesis), open_chain(tmp_path / "chain").block, ROUNDS)
-    (notice,) = [item for item in watch.list_notices() if item.kind == "validators_differ"]
-    assert len(notice.parties) == 1
 
 
 def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
@@ -230,7 +212,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     assert meter.values["flobc_notices", "left_out"] == told
 
 
-@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, "dispute"])
+@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA])
 def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
     names = {bytes([number]) * 32: name for number, name in enumerate(("east", "north", "west"))}
     (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))

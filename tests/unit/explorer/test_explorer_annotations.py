@@ -103,5 +103,5 @@ def test_the_training_page_shows_the_results_at_each_site(root: Path, tmp_path: 
         save_site_tests(root, build_site_tests(1, [together], [together | {"roc_auc": 0.75}]))
         page = client.get("/training").text
     cells = '<td class="n">20</td><td class="n">0.5000</td><td class="n">'
-    assert f"<td>&lt;west&gt;</td><td>together</td>{cells}-</td>" in page
-    assert f"<td>&lt;west&gt;</td><td>alone</td>{cells}0.7500</td>" in page
+    assert f"<td>&lt;west&gt;</td>{cells}-</td>" in page
+    assert f"<td>&lt;west&gt; alone</td>{cells}0.7500</td>" in page

@@ -12,7 +12,6 @@ from flobc.adapters.grpc import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.adapters.prometheus import Metrics
 from flobc.analysis.absences import CAUSES, Absence, Attendance
-from flobc.analysis.problem_notices import Notice
 from flobc.chain.export import export_chain
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, SiteNodes
 from flobc.chain.readers import open_chain
@@ -85,7 +84,10 @@ def test_the_proof_travels_from_a_ledger_to_an_export_and_a_model(study, ledger,
         assert json.loads(say("verify", location, "--federation", ID, "--json"))["study"]["consented"] == [*CONSENTED]
         assert "not the expected" in say("verify", location, "--federation", "ab" * 32, code=3)
     card = (tmp_path / "model" / "README.md").read_text()
-    assert all(f"| {name} | trainer and validator | {ROUNDS} |" in card for name in CONSENTED)
+    assert all(f"{name} (trainer and validator)" in card for name in CONSENTED)
+    assert all(
+        re.search(rf"\| {name} \| \d+ claimed \| [\d.]+% \| 33\.\d% \| \d\.\d{{4}} ", card) for name in CONSENTED
+    )
     assert "not taking part: west." in card
     assert not re.search(r"(?<!\\)(<script|!\[)", card)
     assert not any(key.hex() in card for key in study.chain.genesis.trainers)
@@ -143,12 +145,10 @@ def test_commands_show_names(study, ledger, say, tmp_path):
 
 def test_notices_have_names_and_no_advice_to_reconfigure(study):
     annotations = study.chain.annotations
-    east, north, _ = annotations.study.members
+    east, _, _ = annotations.study.members
     (absent,) = Attendance((east.trainer,), (Absence(east.trainer, "stopped", 1),)).list_notices()
     assert "reconfigure" in absent.describe(NO_ANNOTATIONS)
     assert absent.describe(annotations).endswith("east is absent, with no update since block 1. It was stopped.")
-    dispute = Notice("validators_differ", "dispute", (east.validator,), "{} and {}", (north.trainer,))
-    assert dispute.describe(annotations) == "east and north"
 
 
 def test_metrics_and_logs_have_names(study):

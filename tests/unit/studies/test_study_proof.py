@@ -52,6 +52,7 @@ def test_a_model_verifies_by_names(folder, capsys):
     answer = json.loads(capsys.readouterr().out)
     assert answer["study"]["consented"] == list(NAMES[:3])
     assert {item["name"]: item["rounds"] for item in answer["trainers"]} == dict.fromkeys(NAMES[:3], 2)
+    assert [row["site"] for row in answer["site_table"]["rows"] if row["validation_loss"]] == list(NAMES[:3])
     assert answer["warnings"] == []
     assert main(["verify", str(folder), "--federation", "ab" * 32]) == 3
 

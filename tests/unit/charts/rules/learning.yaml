@@ -41,14 +41,14 @@ tests:
       - eval_time: 20m
         alertname: RejectionRateHigh
         exp_alerts: []
-  - name: "TrainerLeftOut: two trainers for long; a small share or differing validators are no alert"
+  - name: "TrainerLeftOut: two trainers for long; a small share or a site's data is no alert"
     interval: 1m
     input_series:
       - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="left_out"}'
         values: '2x20 0x40'
       - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="small_share"}'
         values: '1x60'
-      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="validators_differ"}'
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="site_data"}'
         values: '1x60'
     alert_rule_test:
       - eval_time: 15m
