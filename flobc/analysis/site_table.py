@@ -42,7 +42,7 @@ _LAG = 1 / 2
 _LAG_WITH_LOST_SHARE = 1 / 5
 """The same for a site that also loses its share. Chance rarely causes both."""
 _LONG_UPDATE = 4
-"""Times the others' length of a first update. Other classes give up to 3, and inputs ten times too large 5 to 16."""
+"""Times the others' length of a first update. Other classes give up to 3, and inputs ten times too large 6 to 22."""
 _LOSS_ONE = 1 << LOSS_UNIT_BITS
 
 Finding = Literal["misfit", "misfit_and_lost_share", "long_first_update", "small_share"]
@@ -296,11 +296,12 @@ class SiteTotals:
     def _keeps_lagging(self, validator: str, part: float) -> bool:
         """Return whether a validator lacks this part of the others' progress, now and in most recent blocks.
 
-        Near a loss of 0, any ratio occurs by chance. Without progress, any lag does. So both must be large.
+        A ratio of losses would not serve, because any ratio occurs by chance near 0. If the others have hardly made
+        progress, twice their loss stands for it, so that ``_LAG`` always requires a loss twice as high as theirs.
         """
         start = _find_usual(self._baselines, validator)
         lags = [
-            each.losses[validator] - usual > max(part * (start - usual), abs(usual))
+            each.losses[validator] - usual > part * max(start - usual, 2 * abs(usual))
             for each in self._recent
             if start is not None
             and validator in each.losses

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -10,10 +11,12 @@ import pytest
 from sklearn.metrics import log_loss, mean_absolute_error, r2_score, roc_auc_score
 
 from flobc import run
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.main import main
 from flobc.data.loader import DataOptions, load_own
 from flobc.tasks.predict import predict
 from tests.support.pretrained import write_stripes
+from tests.unit.explorer.test_explorer_annotations import viewing
 
 pytestmark = pytest.mark.e2e
 
@@ -59,14 +62,44 @@ def test_a_site_that_is_better_alone_shows_in_the_summary_and_the_report(flobc):
     assert min(by_site(summary["sites_alone"]).values()) > 0.85
     alone = summary["sites_alone"][2]
     flobc("chain report run --out report")
-    assert f"| west.csv | alone | {alone['examples']} | {alone['loss']:.4f} |" in Path("report/report.md").read_text()
+    assert (
+        f"| west.csv alone |  |  |  | {alone['examples']} | {alone['loss']:.4f} |"
+        in Path("report/report.md").read_text()
+    )
     assert Path("report/sites.png").exists()
+
+
+def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, capsys):
+    summary, shown = flobc(f"{RUN.replace(' --validators 1', '')} --rounds 6 --dir run")
+    (notice,) = summary["notices"]
+    assert "warning: The model does not fit the data of west.csv" in shown
+    assert flobc("status run")[0]["notices"] == [notice]
+    table = flobc("verify run")[0]["site_table"]
+    assert table["warnings"] == [notice["message"]]
+    assert table["rows"] == [{name: row[name] for name in table["rows"][0]} for row in summary["sites"]]
+    flobc("model export run --out model")
+    assert notice["message"] in Path("model/README.md").read_text()
+    assert main(["verify", "run"]) == 0
+    assert re.search(
+        r"west.csv +60 agreed .* 14.3% .* the model does not fit this site's data", capsys.readouterr().out
+    )
+    with viewing(Path("run"), find_annotations(Path("run"))) as client:
+        page = client.get("/").text
+    assert "Check the codes, units and labels of west.csv" in page
+    assert f'<td class="n">{table["rows"][2]["validation_loss"]:.4f}</td>' in page
+
+
+@pytest.mark.parametrize(("options", "validators"), [("", "3"), ("--validators 2", "2"), ("--partition iid", "4")])
+def test_each_party_validates_unless_the_user_chooses_otherwise(flobc, options, validators):
+    rows = flobc(f"run --data sites --label ill --show-settings {options}")[0]["settings"]
+    assert {row["parameter"]: row["value"] for row in rows}["validators"] == validators
 
 
 def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
     summary, _ = flobc(f"{RUN} --rounds 2 --dir run")
     flobc("model export run --out m.safetensors")
-    assert flobc("model evaluate run")[0]["sites"][1:] == summary["sites"]
+    evaluated = flobc("model evaluate run")[0]["sites"][1:]
+    assert evaluated == [{name: row[name] for name in evaluated[0]} for row in summary["sites"]]
     assert flobc("model evaluate run --height 0")[0]["sites"][0]["accuracy"] == summary["accuracy_by_height"]["0"]
     rows = flobc("model evaluate m.safetensors --data sites")[0]["sites"]
     assert flobc("model evaluate run --data sites")[0]["sites"] == rows

@@ -84,6 +84,14 @@ def test_every_site_that_took_part_has_the_same_model(tutorial):
     assert "declined: Our patients agreed" in sites.run("flobc study show bleeding --dir london")
 
 
+def test_a_finished_study_shows_the_table_of_its_verified_model(tutorial):
+    sites, _, _ = tutorial
+    table = sites.ask("flobc study show failure --dir london")["site_table"]
+    assert [row["site"] for row in table["rows"]] == SITES
+    assert table == sites.ask("flobc verify failure/model")["site_table"]
+    assert re.search(r"(?m)^london +\d+ agreed ", sites.run("flobc study show failure --dir london"))
+
+
 def test_two_studies_had_their_own_slots_at_the_same_time(tutorial):
     sites, _, _ = tutorial
     state = json.loads((sites.folder / "london" / "state.json").read_text())

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from flobc.data.site_results import measure_all
 from flobc.errors import UsageError
 from flobc.experiments.measures import measure
 from flobc.task_api.task import DataSource
@@ -76,6 +77,20 @@ def test_without_a_chain_the_site_with_its_own_classes_is_served(centralised):
     record = measure("run: {task: 'digits:differ=classes', rounds: 3}", centralised, None, None)
     assert record["rounds"]["height"] == [3]
     assert 0.75 < record["worst_site"] < record["rounds"]["test_accuracy"][0]
+
+
+def test_a_repeated_test_example_is_counted_once():
+    task = get_task("digits:differ=classes")
+    splits, digits = task.load(DataSource()), get_task("digits").load(DataSource()).test
+    whole, *_, last = measure_all(task, task.initial_vector(0), splits.test, splits.test_groups)
+    assert (whole["examples"], last["examples"]) == (len(digits), np.count_nonzero(digits.labels >= 8))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mistake", "found"), [("none", None), ("units", True)])
+def test_an_experiment_measures_who_stands_out(mistake, found):
+    record = measure(f"run: {{task: 'digits:mistake={mistake}', rounds: 3}}", None, None, None)
+    assert (record["warned"], record["mistake_found"], record["healthy_named"]) == (bool(found), found, False)
 
 
 def test_invalid_a_site_alone_without_its_own_validator():

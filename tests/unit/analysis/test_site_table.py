@@ -1,0 +1,129 @@
+"""The table of sites: its figures, which site stands out, and what that site is told."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from flobc import TorchTask, TrainSettings, run
+from flobc.analysis.problem_notices import BlockSymptoms, find_notices, list_site_warnings
+from flobc.analysis.site_table import BlockFigures, SiteTotals, list_cells
+from flobc.chain.offchain_metadata import SiteNodes
+from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
+from flobc.task_api.task import DataSource
+from flobc.tasks import get_task
+from flobc.tasks.models import build_mlp
+
+SITES = [SiteNodes(name, bytes([at]) * 32, bytes([9 - at]) * 32) for at, name in enumerate(("east", "north", "west"))]
+WEST = SITES[2].trainer
+PARAMS = ChainParams()
+
+
+def build_figures(share=1 / 3, loss=0.2, others=0.2, norm=10, claim=100):
+    """Return a block's figures with these values of west. ``others`` is the loss of the other sites."""
+
+    def deal(role, usual, own):
+        return {getattr(site, role).hex(): own if site.name == "west" else usual for site in SITES}
+
+    return BlockFigures(
+        height=0,
+        claims=deal("trainer", 100, claim),
+        shares=deal("trainer", (1 - share) / 2, share),
+        norms=deal("trainer", 10, norm),
+        baselines=deal("validator", 2.2, 2.2),
+        losses=deal("validator", others, loss),
+        metrics=deal("validator", 0.9, 0.8),
+    )
+
+
+def build_table(blocks, params=PARAMS, first=1):
+    totals = SiteTotals()
+    for height, figures in enumerate(blocks, first):
+        totals.add(replace(figures, height=height))
+    return totals.build_table(params, SITES, "accuracy")
+
+
+def test_shares_are_means_over_all_steps_and_an_agreed_size_replaces_the_claim():
+    no_step = replace(build_figures(), shares={}, losses={}, metrics={})
+    table = build_table(
+        [build_figures(share=0.5), build_figures(share=0.1, loss=0.3), no_step], set_sizes(PARAMS, {WEST: 200})
+    )
+    titles, rows = list_cells(table)
+    assert titles == ["site", "size", "share", "by size", "validation loss", "validation accuracy"]
+    assert rows[0] == ["east", "100 claimed", "35.0%", "25.0%", "0.2000", "0.9000"]
+    assert rows[2] == ["west", "200 agreed", "30.0%", "50.0%", "0.3000", "0.8000"]
+
+
+def test_the_figures_of_an_older_model_are_not_shown():
+    row = build_table([build_figures(), replace(build_figures(), losses={}, metrics={})]).rows[0]
+    assert (row.validation_loss, row.validation_metric) == (None, None)
+
+
+@pytest.mark.parametrize(
+    ("values", "finding"),
+    [
+        ({"loss": 1.3}, "misfit"),
+        ({"loss": 1.1}, None),
+        ({"loss": 0.1, "others": 0.001}, None),
+        ({"loss": 2.6, "others": 2.1}, None),
+        ({"loss": 0.7, "share": 0.15}, "misfit_and_lost_share"),
+        ({"loss": 0.5, "share": 0.15}, None),
+        ({"share": 0.1}, "small_share"),
+        ({"norm": 50}, "long_first_update"),
+        ({"norm": 30}, None),
+        ({"norm": 50, "claim": 600, "share": 0.75}, None),
+    ],
+)
+def test_what_stands_out(values, finding):
+    assert [row.finding for row in build_table([build_figures(**values)] * 3).rows] == [None, None, finding]
+
+
+def test_a_misfit_must_repeat_and_last_and_only_block_1_has_first_updates():
+    bad, good = build_figures(loss=3), build_figures()
+    tables = [
+        build_table([good, bad, bad]),
+        build_table([bad] * 5 + [good]),
+        build_table([build_figures(norm=50)], first=2),
+    ]
+    assert [table.rows[2].finding for table in tables] == [None] * 3
+
+
+def test_a_site_is_told_of_the_mark_and_the_mark_ends_the_warning():
+    blocks = [build_figures(loss=3, share=0.05)] * 3
+    (warning,) = list_site_warnings(build_table(blocks))
+    assert warning.endswith("codes, units and labels. If its data is right, train again with --known-to-differ west.")
+    marked = build_table(blocks, set_known_to_differ(PARAMS, [WEST]))
+    assert marked.rows[2].remark.startswith("known to differ; the model does not fit this site's data")
+    assert list_site_warnings(marked) == []
+
+
+@pytest.mark.parametrize(
+    ("values", "left_out", "kinds"),
+    [
+        ({}, False, []),
+        ({}, True, ["left_out"]),
+        ({"share": 0.1}, False, ["small_share"]),
+        ({"loss": 3}, True, ["site_data"]),
+    ],
+)
+def test_a_late_small_share_is_no_notice_if_the_model_fits_the_site(values, left_out, kinds):
+    causes = ({WEST: "harm"}, {}) if left_out else ({}, {WEST: "trust"})
+    recent = [BlockSymptoms(height, True, False, *causes, (), ()) for height in (1, 2, 3)]
+    assert [notice.kind for notice in find_notices(recent, build_table([build_figures(**values)] * 3))] == kinds
+    assert len(find_notices(recent, None)) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mistake", "named"), [("none", []), ("labels", ["site-3"])])
+def test_among_sites_with_their_own_mixes_only_shuffled_labels_are_named(mistake, named):
+    """ROUND-18: each site's loss and metric are those of the last model on its own validation data."""
+    splits = get_task(f"digits:size_skew=0,mistake={mistake}").load(DataSource(seed=7))
+    task = TorchTask(
+        "sites", lambda: build_mlp(64, (40,), 10), lambda _: splits, TrainSettings(learning_rate=0.1, batch_size=50)
+    )
+    result = run(task=task, trainers=4, partition="groups", validator_partition="groups", rounds=20, seed=7, workers=1)
+    names = {row["trainer"]: row["site"] for row in result.sites}
+    assert [[names[key] for key in notice["keys"]] for notice in result.notices] == [[name] for name in named]
+    for row in result.sites:
+        own = task.evaluate(result.vector, splits.validation[np.flatnonzero(splits.validation_groups == row["site"])])
+        assert (row["validation_loss"], row["validation_metric"]) == pytest.approx((own.loss, own.accuracy), abs=1e-5)
