@@ -80,7 +80,7 @@ class ResolvedSettings:
         NO_TRAINERS,
         "sites whose data is known to differ, such as north,south, or trainers' numbers from 0 if the data is not "
         "divided by site; low scores cost them no trust, so scores do not protect the model from their mistakes",
-        names("SITES", "sites' names or trainers' numbers"),
+        names("sites' names or trainers' numbers"),
         read_if=(when("scoring", "joint"), when("trust", "penalty")),
     )
     rounds: int = _set(

@@ -270,7 +270,7 @@ def sizes() -> ValueType:
 NO_TRAINERS = "none"
 
 
-def names(metavar: str, expected: str) -> ValueType:
+def names(expected: str) -> ValueType:
     """Return the kind for a set of names. Values are sorted texts such as ``north,south``, or ``NO_TRAINERS``."""
 
     def parse(given: str) -> str:
@@ -282,7 +282,7 @@ def names(metavar: str, expected: str) -> ValueType:
             raise ValueError(given)
         return ",".join(sorted(set(parts))) or NO_TRAINERS
 
-    return ValueType(metavar, f"{expected} with commas between them, or {NO_TRAINERS}", parse)
+    return ValueType("LIST", f"{expected} with commas between them, or {NO_TRAINERS}", parse)
 
 
 def path(metavar: str = "PATH") -> ValueType:

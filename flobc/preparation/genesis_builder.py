@@ -111,23 +111,15 @@ def find_agreements(
     needs_data = settings.sizes == SHARD_SIZES or (names and settings.partition == "groups")
     data = (shards or build_shards(settings, task)).trainers if needs_data else ()
     groups = data.groups if isinstance(data, LazyShards) else []
-    differing = [keys[_find_trainer(name, groups, len(keys))] for name in names]
+    differing = [keys[_find_trainer(name, groups) if groups else int(name)] for name in names]
     if settings.sizes == NO_SIZES:
         return Agreements({}, differing)
     sizes = map(len, data) if settings.sizes == SHARD_SIZES else map(int, settings.sizes.split(","))
     return Agreements(dict(zip(keys, sizes, strict=True)), differing)
 
 
-def _find_trainer(name: str, groups: Sequence[Sequence[str]], trainers: int) -> int:
-    """Return the number of the trainer that has the site ``name``. Without ``groups``, the name is that number."""
-    if not groups:
-        if name.isdecimal() and int(name) < trainers:
-            return int(name)
-        raise ParameterError(
-            "known_to_differ",
-            f"--known-to-differ names {name!r}, but the data is not divided by site; give trainers' numbers from 0 to "
-            f"{trainers - 1}.",
-        )
+def _find_trainer(name: str, groups: Sequence[Sequence[str]]) -> int:
+    """Return the number of the trainer that has the site ``name``. **Raises** ParameterError."""
     by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
     if name not in by_site:
         shown = ", ".join(sorted(by_site)[:10]) + (", ..." if len(by_site) > 10 else "")

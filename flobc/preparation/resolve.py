@@ -28,7 +28,7 @@ from flobc.chain.seeded_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
 from flobc.config.run_parameters import Purpose, ResolvedSettings
-from flobc.config.value_types import NO_SIZES, SHARD_SIZES
+from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.data.partitioning import BY_SITE, parse_scheme
 from flobc.data.task_uri import validate_paths
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
@@ -339,6 +339,18 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
         except UsageError as error:
             raise ParameterError(name, str(error)) from error
     _validate_sizes(values["sizes"], values["trainers"], purpose)
+    if values["known_to_differ"] != NO_TRAINERS and values["partition"] != "groups":  # only the data knows its sites
+        _validate_numbers(values["known_to_differ"], values["trainers"])
+
+
+def _validate_numbers(known_to_differ: str, trainers: int) -> None:
+    for name in known_to_differ.split(","):
+        if not (name.isdecimal() and int(name) < trainers):
+            raise ParameterError(
+                "known_to_differ",
+                f"--known-to-differ names {name!r}, but without --partition groups it takes trainers' numbers from 0 "
+                f"to {trainers - 1}.",
+            )
 
 
 def _validate_training(values: Given, asked: Given) -> None:

@@ -122,7 +122,7 @@ _terms_options = bundle(
     ),
     option(
         "--known-to-differ",
-        names("NAMES", "sites' names"),
+        names("sites' names"),
         "sites whose low scores cost no trust, because their data is known to differ; this needs every steward",
         section=_TERMS,
     ),

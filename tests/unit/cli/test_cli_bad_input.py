@@ -10,6 +10,7 @@ import pytest
 from flobc import run
 from flobc.chain.run_directory import lock_directory
 from flobc.cli.main import main
+from flobc.protocol.versions import PROTOCOL_VERSION
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +35,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "broken.npz").write_bytes(b"PK not a zip")
     (tmp_path / "damaged").mkdir()
     (tmp_path / "damaged" / "settings.json").write_text("{")
-    (tmp_path / "damaged" / "genesis").write_bytes(b"\x00\x01")
+    (tmp_path / "damaged" / "genesis").write_bytes(PROTOCOL_VERSION.to_bytes(2))
     (tmp_path / "system" / "nodes").mkdir(parents=True)
     (tmp_path / "simulation.yaml").write_text("run:\n  task: synthetic:examples=200\n")
     (tmp_path / "notatask.py").write_text("thing = 3\n")

@@ -86,11 +86,11 @@ def test_without_sites_a_run_names_trainers_by_number():
     prepared = prepare_chain(*resolve(read_values({"task": TASK, "known_to_differ": [4, 1]})))
     assert set(prepared.genesis.params.scoring.known_to_differ) == {prepared.trainers[at].public_key for at in (1, 4)}
     with pytest.raises(UsageError, match="numbers from 0 to 5"):
-        prepare_chain(*resolve(read_values({"task": TASK, "known_to_differ": 6})))
+        resolve(read_values({"task": TASK, "known_to_differ": 6}))
 
 
 def test_a_run_names_sites_and_says_what_scores_cannot_do():
-    settings, task = resolve(read_values({"task": "synthetic:sites=2", "known_to_differ": ["site-1"]}))
+    settings, task = resolve(read_values({"task": "digits:sites=2", "known_to_differ": ["site-1"]}))
     shards = build_shards(settings, task)
     prepared = prepare_chain(settings, task, shards=shards)
     trainer = prepared.trainers[shards.trainers.groups.index(["site-1"])]

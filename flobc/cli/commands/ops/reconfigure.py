@@ -70,7 +70,7 @@ def reconfigure() -> None:
 @option("--remove-trainer", digest("KEY"), "a trainer to remove; repeatable", multiple=True)
 @option("--trainer", digest("KEY"), "a trainer whose size --sizes gives; repeatable", multiple=True)
 @option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples to agree on, one for each --trainer; 0: only claimed")
-@option("--known-to-differ", names("KEYS", "trainers' keys"), "all trainers whose low scores cost no trust, or none")
+@option("--known-to-differ", names("trainers' keys"), "KEY,KEY or none: all trainers whose low scores cost no trust")
 @parameter_options(CHAIN_PARAMETERS)
 def propose(
     location: ChainLocation,
