@@ -4,6 +4,7 @@ import csv
 import json
 import re
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -12,11 +13,13 @@ from sklearn.metrics import log_loss, mean_absolute_error, r2_score, roc_auc_sco
 
 from flobc import run
 from flobc.chain.offchain_metadata import find_annotations
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.data.loader import DataOptions, load_own
+from flobc.explorer.state import Explorer
 from flobc.tasks.predict import predict
 from tests.support.pretrained import write_stripes
-from tests.unit.explorer.test_explorer_annotations import viewing
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -83,8 +86,12 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert re.search(
         r"west.csv +60 agreed .* 14.3% .* the model does not fit this site's data", capsys.readouterr().out
     )
-    with viewing(Path("run"), find_annotations(Path("run"))) as client:
-        page = client.get("/").text
+    with closing(
+        Explorer(open_chain(Path("run")), is_trusted=True, annotations=find_annotations(Path("run")))
+    ) as explorer:
+        explorer.start()
+        wait_until(lambda: explorer.index.height == 6, "the explorer's index")
+        page = explorer.render_live()
     assert "Check the codes, units and labels of west.csv" in page
     assert f'<td class="n">{table["rows"][2]["validation_loss"]:.4f}</td>' in page
 
