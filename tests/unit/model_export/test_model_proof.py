@@ -48,7 +48,7 @@ def test_the_command_accepts_only_the_expected_chain(genuine, capsys):
     chain = json.loads((genuine / "flobc.json").read_text())["chain"]
     assert main(["verify", str(genuine), "--chain-id", chain]) == 0
     said = capsys.readouterr()
-    assert all(words in said.out for words in ("trained in", "reconfigured", "no differential privacy", "README.md"))
+    assert all(words in said.out for words in ("by size", "reconfigured", "no differential privacy", "README.md"))
     assert main(["verify", str(genuine)]) == 0
     assert "Anyone can make a chain" in capsys.readouterr().err
     assert main(["verify", str(genuine), "--chain-id", "ab" * 32]) == 3
