@@ -252,6 +252,7 @@ class SiteTotals:
         agreed = get_agreed_sizes(params.weights)
         sizes = [agreed.get(site.trainer) or self._claims.get(site.trainer.hex()) for site in sites]
         total = sum(filter(None, sizes))
+        weights = {site.validator.hex(): size or 1 for site, size in zip(sites, sizes, strict=True) if site.validator}
         steps = sum(self._shares.values())
         for site, size in zip(sites, sizes, strict=True):
             share = self._shares.get(site.trainer.hex(), 0) / steps if steps else None
@@ -266,15 +267,17 @@ class SiteTotals:
                 validation_loss=None if site.validator is None else self._losses.get(site.validator.hex()),
                 validation_metric=None if site.validator is None else self._metrics.get(site.validator.hex()),
                 is_known_to_differ=site.trainer in params.scoring.known_to_differ,
-                finding=self._find(site, share, size_share or 0),
+                finding=self._find(site, share, size_share or 0, weights),
             )
 
-    def _find(self, site: SiteNodes, share: float | None, size_share: float) -> Finding | None:
+    def _find(
+        self, site: SiteNodes, share: float | None, size_share: float, weights: Mapping[str, int]
+    ) -> Finding | None:
         trainer = site.trainer.hex()
         if site.validator is not None:
             recent = [each.shares.get(trainer, 0) for each in self._recent if each.shares and trainer in each.claims]
             has_lost = bool(recent) and statistics.fmean(recent) < _LOST_SHARE * size_share
-            if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost else _LAG):
+            if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost else _LAG, weights):
                 return "misfit_and_lost_share" if has_lost else "misfit"
             if self._starts_long(trainer):
                 return "long_first_update"
@@ -293,7 +296,7 @@ class SiteTotals:
         larger = self._claims[trainer] / (_find_usual(self._claims, trainer) or 1)
         return self._first_norms[trainer] > max(_LONG_UPDATE, larger) * usual
 
-    def _keeps_lagging(self, validator: str, part: float) -> bool:
+    def _keeps_lagging(self, validator: str, part: float, weights: Mapping[str, int]) -> bool:
         """Return whether a validator lacks this part of the others' progress, now and in most recent blocks.
 
         A ratio of losses would not serve, because any ratio occurs by chance near 0. If the others have hardly made
@@ -305,7 +308,7 @@ class SiteTotals:
             for each in self._recent
             if start is not None
             and validator in each.losses
-            and (usual := _find_usual(each.losses, validator)) is not None
+            and (usual := _find_others_loss(each.losses, validator, weights)) is not None
         ]
         return is_repeated(sum(lags), len(lags)) and lags[-1]
 
@@ -314,6 +317,18 @@ def _find_usual(values: Mapping[str, float], node: str) -> float | None:
     """Return the median of the other nodes' values, or None if there are none."""
     others = [value for key, value in values.items() if key != node]
     return statistics.median_high(others) if others else None
+
+
+def _find_others_loss(losses: Mapping[str, float], validator: str, weights: Mapping[str, int]) -> float | None:
+    """Return the other validators' median loss, or their mean by their sites' sizes if that is higher.
+
+    Tiny sites can lower the median by chance, and one liar can lower the mean. Neither may make a site stand out.
+    """
+    median = _find_usual(losses, validator)
+    if median is None:
+        return None
+    others = [key for key in losses if key != validator]
+    return max(median, statistics.fmean([losses[key] for key in others], [weights.get(key, 1) for key in others]))
 
 
 def has_body(block: Block) -> bool:

@@ -97,7 +97,9 @@ def find_annotations(path: Path) -> Annotations:
         keys = (derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers))
         names = {key: f"trainer {index}" for index, key in enumerate(keys)}
     by_key = {key: attacks[name] for key, name in names.items() if name in attacks}
-    return Annotations(names, by_key, find_last_height(path), None if is_system else path, sites=load_sites(path))
+    sites = load_sites(path)
+    names |= {site.trainer: site.name for site in sites}
+    return Annotations(names, by_key, find_last_height(path), None if is_system else path, sites=sites)
 
 
 def save_sites(root: Path, sites: Sequence[SiteNodes]) -> None:

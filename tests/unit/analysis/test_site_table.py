@@ -88,6 +88,16 @@ def test_a_misfit_must_repeat_and_last_and_only_block_1_has_first_updates():
     assert [table.rows[2].finding for table in tables] == [None] * 3
 
 
+@pytest.mark.parametrize(("size", "finding"), [(10, "misfit"), (500, None)])
+def test_tiny_sites_with_lucky_losses_make_no_site_stand_out(size, finding):
+    south = SiteNodes("south", b"t" * 32, b"v" * 32)
+    figures = build_figures(loss=1.5)
+    totals = SiteTotals()
+    for height in (1, 2, 3):
+        totals.add(replace(figures, height=height, losses={**figures.losses, south.validator.hex(): 1.2}))
+    assert totals.build_table(set_sizes(PARAMS, {south.trainer: size}), [*SITES, south], "").rows[3].finding == finding
+
+
 def test_a_site_is_told_of_the_mark_and_the_mark_ends_the_warning():
     blocks = [build_figures(loss=3, share=0.05)] * 3
     (warning,) = list_site_warnings(build_table(blocks))
