@@ -6,7 +6,7 @@ import dataclasses
 import logging
 import secrets
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -156,10 +156,8 @@ def run_chain(
             if not is_named:
                 record_fingerprint(root, prepared, shards)
         simulation = SimulationEngine(settings, EngineDeps(prepared, shards, stores, recorder, workers, computing))
-        try:
+        with closing(simulation):
             simulation.run(settings.rounds)
-        finally:
-            simulation.close()
         if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
             save_settings(root, end_at(settings, simulation.state.height))
         results["head"] = simulation.state.head_digest.hex()
