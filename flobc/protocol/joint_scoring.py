@@ -9,7 +9,7 @@ update by how far this training continues it or undoes it. This module answers t
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
 
 Up to f validators may lie. So a statement needs f + 1 of them, and then lies between two honest ones. The exception is
-a minority's data, which only one validator may have. ``compute_lone_share`` says how far the chain believes that one.
+a minority's data, which only one validator may have. The chain believes that one as far as it has progressed.
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 
@@ -21,7 +21,7 @@ from __future__ import annotations
 import itertools
 import math
 import struct
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from statistics import median_high, median_low
 
 from flobc.protocol.messages import Measurement
@@ -42,8 +42,8 @@ RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
 """The passes of a round, and the largest backoff. With it, the shortest step is a 32nd of the aggregate."""
-MOMENTUM_RISE_PPM = 50_000
-"""A step with momentum may raise the loss by this share. Restarts for smaller rises, which are noise, cost accuracy."""
+MOMENTUM_MARGINS = 5
+"""A step with momentum may raise the loss by so many times ``max_regression``. Restarts for noise cost accuracy."""
 
 RecentLosses = Mapping[bytes, tuple[int, ...]]
 """Each validator's losses of the last parents, oldest first, as bits of binary32."""
@@ -88,19 +88,14 @@ def count_doubted(validators: int) -> int:
     return validators // 3
 
 
-def compute_lone_share(params: ScoringParams, measurements: Iterable[Measurement]) -> int:
-    """Return the share of the others' gains that lone updates may undo in this pass, in 1e-6 (JOINT-7).
+def compute_progress(measured: Measurement) -> int:
+    """Return the share by which a validator's loss of the parent is below that of a constant answer, in 1e-6 (JOINT-7).
 
-    At first a model has everything to learn from everybody, so a true minority hardly harms the others. It costs them
-    more as the loss falls, about with the square of the progress. So the share grows in the same way. A liar's
-    accomplices then cannot hold a model near a constant answer, because they get their room only from its progress.
-
-    >>> compute_lone_share(ScoringParams(), [Measurement(encode_loss(1.0), 0, constant=encode_loss(2.0))] * 4)
-    250000
+    >>> compute_progress(Measurement(encode_loss(0.5), 0, constant=encode_loss(2.0)))
+    750000
     """
-    pairs = ((read_loss(own.constant), read_loss(own.parent)) for own in measurements)
-    progress = median_low((constant - parent) * PPM // abs(constant) if constant else 0 for constant, parent in pairs)
-    return params.lone_validator_ppm * max(0, min(progress, PPM)) ** 2 // PPM**2
+    constant = read_loss(measured.constant)
+    return max(0, min((constant - read_loss(measured.parent)) * PPM // abs(constant), PPM)) if constant else 0
 
 
 def compute_evidence(
@@ -112,25 +107,26 @@ def compute_evidence(
     is_established: Sequence[bool],
     active: int,
     doubted: int,
-    lone_share: int,
+    progress: Sequence[int],
+    lone_validator: int,
 ) -> list[int]:
     """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
 
-    ``scores`` has one row for each validator. Its columns and the other sequences have one item for each update: its
+    ``scores`` and ``progress`` have an item for each validator. The others have one for each update: its
     norm after discount and clipping in any common unit, its weight, its trainer's trust before the round, and whether
     its trainer is established. ``active`` counts the established trainers, also active ones without an update.
-    ``doubted`` is from ``count_doubted``, and ``lone_share`` from ``compute_lone_share``.
+    ``doubted`` is from ``count_doubted``, and ``lone_validator`` is the param, in 1e-6.
 
     Three of four validators find that the last update undoes their training:
 
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
     >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "doubted": 1}
-    >>> compute_evidence(scores, trust=[PPM] * 3, lone_share=0, **shared)
+    >>> compute_evidence(scores, trust=[PPM] * 3, progress=[0] * 4, lone_validator=PPM, **shared)
     [2000000, 1000000, -500000]
 
-    It undoes a sixth of what the others bring. If a quarter is allowed, the fourth validator protects it:
+    It undoes a sixth of what the others bring. At half the progress a quarter is allowed, and the fourth validator protects it:
 
-    >>> compute_evidence(scores, trust=[PPM] * 3, lone_share=250_000, **shared)[2]
+    >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
     0
     """
     rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
@@ -139,12 +135,18 @@ def compute_evidence(
     evidence = list(gains)
 
     lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[doubted] < 0]
-    budget = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0) * lone_share // PPM
-    if budget:
-        # Their trust falls while they cost more than the budget, so their weights settle where they cost about that.
-        # The steepest evidence keeps the recovery of trust (TRUST-20) from holding them far above it.
-        unused = (budget + sum(weights[index] * gains[index] for index in lone)) * MAX_EVIDENCE // budget
-        for index in lone:
+    cost = -sum(weights[index] * gains[index] for index in lone)
+    gained = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
+    usual = sum(weights) * PPM
+    common = median_low(progress)
+    for index in lone:
+        # A true minority costs the others more as the loss falls, about with the square of the progress. So a liar's
+        # accomplices cannot hold a model near a constant answer. Among a few sites, all updates can be lone and none
+        # gains. There, the model fits an honest site's data, but not data with a mistake.
+        _, own = max((row[index], value) for row, value in zip(rows, progress, strict=True))
+        if budget := max(gained * common**2, usual * min(own, common) ** 2) * lone_validator // PPM**3:
+            # The steepest evidence keeps the recovery of trust (TRUST-20) from holding the cost far above the budget.
+            unused = (budget - cost) * MAX_EVIDENCE // budget
             # An unused budget only restores trust. A reserve from harmless rounds would pay for any harm in the others.
             restoring = MAX_EVIDENCE * max(0, INITIAL_TRUST - trust[index]) // INITIAL_TRUST
             evidence[index] = max(evidence[index], min(unused, restoring))
@@ -203,13 +205,13 @@ def is_regression(
     return bool(params.max_regression_ppm) and consents <= doubted
 
 
-def has_risen(
-    params: ScoringParams, measurements: Mapping[bytes, Measurement], doubted: int, share_ppm: int = 0
-) -> bool:
-    """Return whether all but ``doubted`` validators find the loss higher than the parent's by over a share (JOINT-8).
+def has_risen(params: ScoringParams, measurements: Mapping[bytes, Measurement], doubted: int, margins: int = 0) -> bool:
+    """Return whether all but ``doubted`` validators find the loss above the parent's by over ``margins`` (JOINT-8).
 
     **Source**: adaptive restart; O'Donoghue and Candes, arXiv 1204.3982.
     """
     pairs = ((read_loss(own.parent), read_loss(own.model)) for own in measurements.values())
-    consents = sum(model <= parent + abs(parent) * share_ppm // PPM for parent, model in pairs)
+    consents = sum(
+        model <= parent + abs(parent) * margins * params.max_regression_ppm // PPM for parent, model in pairs
+    )
     return bool(params.max_regression_ppm) and consents <= doubted

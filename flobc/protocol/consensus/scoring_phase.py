@@ -2,9 +2,9 @@
 
 **Theory of operation.** When a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
 each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
-``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass too,
-the block takes no step. ``joint_scoring.py`` turns the last pass's scores into evidence for the trust policy, and so into
-the weights of later rounds.
+``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass
+too, the block takes no step. ``joint_scoring.py`` turns the last pass's scores into evidence for the trust policy, and
+so into the weights of later rounds.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
 answered and its timers expire, the missing validators are *absent*. No pass waits for them until they write again.
@@ -22,10 +22,10 @@ from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     MAX_PASSES,
-    MOMENTUM_RISE_PPM,
+    MOMENTUM_MARGINS,
     RecentLosses,
     compute_evidence,
-    compute_lone_share,
+    compute_progress,
     count_doubted,
     extend_losses,
     has_risen,
@@ -157,7 +157,7 @@ def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> b
     params = state.params.scoring
     # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
     has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
-    if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_RISE_PPM):
+    if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_MARGINS):
         return True
     has_statistics = state.genesis.model.count("train") < state.genesis.model.size
     return is_regression(
@@ -187,7 +187,8 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
         is_established=[item.trainer in established for item in decisions],
         active=len(select_established(state, trainers.union(get_active_trainers(state)))),
         doubted=count_doubted(len(state.validators)),
-        lone_share=compute_lone_share(state.params.scoring, measurements),
+        progress=[compute_progress(own) for own in measurements],
+        lone_validator=state.params.scoring.lone_validator_ppm,
     )
     return dict(zip(indices, evidence, strict=True))
 

@@ -45,7 +45,7 @@ def weigh(state: ChainState, body: Body) -> Body:
     )
 
 
-def find_usual_norm(state: ChainState, body: Body) -> int:
+def _find_usual_norm(state: ChainState, body: Body) -> int:
     """Return the median norm with which a round's updates are compared, or 0 if lengths are not limited (AGG-W10)."""
     pairs = zip(body.decisions, body.headers, strict=True)
     scored = {item.trainer: header.norm for item, header in pairs if item.is_scored}
@@ -54,7 +54,9 @@ def find_usual_norm(state: ChainState, body: Body) -> int:
     # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
     last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
     known = {key: norm for key, norm in last.items() if norm is not None} | scored
-    return compute_lower_median([known[key] for key in select_established(state, set(known))])
+    # Updates vanish once the model fits their trainers' data. The bound must not, or the last site is never learnt.
+    established = select_established(state, set(known))
+    return compute_lower_median([max(known[key], state.core.trainers[key].first_norm) for key in established])
 
 
 def clip(state: ChainState, body: Body) -> Body:
@@ -63,7 +65,7 @@ def clip(state: ChainState, body: Body) -> Body:
     Neither claims nor weights enter the bound, so a trainer cannot raise it by what it says.
     """
     factor = state.params.aggregation.norm_factor_ppm
-    median = find_usual_norm(state, body)
+    median = _find_usual_norm(state, body)
     by_size = compute_length_factors(state.params.weights)
     decisions = []
     for item, header in zip(body.decisions, body.headers, strict=True):
