@@ -63,22 +63,29 @@ class References:
         compute = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
         return self._known.get(key + training.encode(), compute) if self._keeps else compute()
 
-    def get_constant_loss(self, model: Vector) -> float:
-        """Return the loss of a constant answer, or 0 if the task has none. It is measured once (JOINT-3).
+    def get_constant_loss(self, parent: Vector, parent_loss: float) -> float:
+        """Return the loss of a constant answer. It is measured once (JOINT-3).
 
-        A network whose trained parameters are all 0 ignores its input, and any task can evaluate one. Only the running
-        statistics of ``model``, of shape (D,), are kept.
+        A network whose trained parameters are all 0 ignores its input. Only the running statistics of ``parent``, of
+        shape (D,), are kept. If the task gives no finite loss for it, the first ``parent_loss`` takes its place.
         """
         if self._constant_loss is None:
-            constant = model.copy()
+            constant = parent.copy()
             constant[: self._engine.coding.layout.trained] = 0
             try:
-                loss = evaluate_many(self._engine.task, [constant], self._shard)[0].loss
+                with np.errstate(all="ignore"):  # a task may divide by a norm
+                    loss = evaluate_many(self._engine.task, [constant], self._shard)[0].loss
             except (TransientError, WorkerDied):
                 raise
             except Exception:  # a user's task may raise anything for such a model
                 loss = math.nan
-            self._constant_loss = loss if math.isfinite(loss) else 0.0
+            if not math.isfinite(loss):
+                logger.warning(
+                    "The task gives no finite loss for a model whose parameters are all 0, so a validator measures "
+                    "progress from the first model that it sees."
+                )
+                loss = parent_loss
+            self._constant_loss = loss
         return self._constant_loss
 
     def _train(self, model: Vector, height: int, training: str, seed: int) -> Vector:
@@ -146,7 +153,7 @@ def assess(
         encode_loss(model_loss),
         tuple(map(_encode, scores)),
         tuple(map(_encode, novelties)),
-        encode_loss(references.get_constant_loss(parent)),
+        encode_loss(references.get_constant_loss(parent, parent_loss)),
     )
 
 

@@ -214,7 +214,7 @@ class Measurement:
       given as the bits of a finite IEEE 754 binary32.
     - ``scores``: for each scored update, its cosine with the validator's reference, in 1e-6.
     - ``novelties``: the part of each score that the chain's last step does not explain. No decision depends on it.
-    - ``constant``: the loss of a constant answer, like ``parent``, or 0 if the task has none.
+    - ``constant``: the loss of a constant answer, like ``parent``. Progress is measured from it (JOINT-7).
     - ``metric``: the chain's metric of ``model``, in 1e-6, or ``NO_METRIC``. No decision depends on it (ROUND-18).
     """
 

@@ -1,8 +1,7 @@
 """Trust policies: how the scores of a round change the trust of its trainers (TRUST).
 
-Under ``penalty``, every trainer starts with full weight, and can only lose it. Trust falls with evidence of harm or
-of unearned leverage, and returns with evidence of use. How much a trainer brings is a separate question
-(docs/audit/contribution.md).
+Under ``penalty``, every trainer starts with full weight, and can only lose it. Trust falls with evidence of harm,
+and returns with evidence of use. How much a trainer brings is a separate question (docs/audit/contribution.md).
 
 ``flobc_plus`` compares each score with those of other updates from the same base. The score alone says little about the
 trainer, because scores shrink as the model converges and differ from base to base. ``flobc`` adds up the scores as the
@@ -40,7 +39,7 @@ _DISCOUNT_BITS = 16
 EVIDENCE_RATE_PPM = 250_000
 """Under ``penalty``, one unit of evidence changes the trust that gives weight by this share (TRUST-20).
 
-So the worst evidence takes the initial trust in two passes, and the scores' random variation rarely takes the reserve.
+So the worst evidence takes the initial trust in two rounds, and the scores' random variation rarely takes the reserve.
 """
 _NEWCOMER_TRUST = 500_000
 """Above the floor, so that a newcomer's first update counts, and below the trust of a member."""

@@ -81,8 +81,8 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, r
 
     for identity, shard in zip(simulation.prepared.validators, simulation.shards.validators, strict=True):
         own = block.body.passes[-1].measurements[identity.public_key]
-        losses = [task.evaluate(vector, shard).loss for vector in (parent, model)]
-        assert [to_float(own.parent), to_float(own.model)] == pytest.approx(losses)
+        losses = [task.evaluate(vector, shard).loss for vector in (parent, model, np.zeros_like(model))]
+        assert [to_float(own.parent), to_float(own.model), to_float(own.constant)] == pytest.approx(losses)
         reference = train(parent, 1, shard) + train(model, 2, shard)
         assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=100)
         new = reference - last_step * (reference @ last_step) / (last_step @ last_step)
@@ -106,7 +106,7 @@ def test_validators_in_one_process_decode_sparse_updates_together(monkeypatch: p
 
 @pytest.mark.parametrize("trainers", [2, 12])
 def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> None:
-    """JOINT-3: one evaluation and one training in each round, and the same for the first model."""
+    """JOINT-3: one evaluation and one training in each round, the same for the first model, and a constant answer."""
     validation = task.load(flobc.DataSource()).validation
     calls = []
 
@@ -125,7 +125,7 @@ def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> Non
 
     flobc.run(task=Counting(), trainers=trainers, validators=1, rounds=3, workers=1)
     assert calls.count("train") == 4
-    assert calls.count("evaluate") == 4 + 4  # this task's training also evaluates its result
+    assert calls.count("evaluate") == 4 + 1 + 4  # this task's training also evaluates its result
 
 
 def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
@@ -262,6 +262,24 @@ def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pyt
     result = flobc.run(task=Demanding(), trainers=3, validators=4, rounds=2, workers=1)
     assert {(row["score"], row["outcome"]) for row in result.updates} == {(0, "accepted")}
     assert "cannot train on its shard, so it gives every update the score 0: The shard is too small." in caplog.text
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("number", [float, np.float64])
+def test_without_a_constant_answer_progress_is_measured_from_the_first_model(
+    caplog: pytest.LogCaptureFixture, number: type
+) -> None:
+    """JOINT-3: a division by 0 raises an error in Python, and is not finite in numpy."""
+
+    class Dividing(type(task)):
+        def evaluate(self, vector, examples):
+            result = super().evaluate(vector, examples)
+            return replace(result, loss=result.loss / number(vector.any()))
+
+    result = flobc.run(task=Dividing(), trainers=2, validators=1, rounds=2, workers=1)
+    first, second = (own for block in result.blocks for own in block.body.passes[0].measurements.values())
+    assert first.constant == second.constant == first.parent != second.parent
+    assert caplog.text.count("measures progress from the first model that it sees") == 1
 
 
 class SteepInOneCoordinate(type(task)):

@@ -413,7 +413,7 @@ class AttackedJointChain(AttackedChain):
     def liar_assesses(self, data):
         true = self.chain.build_assessment(LIAR)
         scores = tuple(data.draw(st.integers(-SCORE_ONE, SCORE_ONE + 1)) for _ in true.measurement.scores)
-        lie = Measurement(data.draw(any_bits), data.draw(any_bits), scores, scores)
+        lie = Measurement(data.draw(any_bits), data.draw(any_bits), scores, scores, data.draw(any_bits))
         self.attempt_say(replace(true, measurement=lie), self.chain.validators[LIAR])
 
     @rule()

@@ -9,8 +9,7 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     LOSS_UNIT_BITS,
     compute_evidence,
-    compute_expected,
-    compute_lone_share,
+    compute_progress,
     encode_loss,
     extend_losses,
     is_finite,
@@ -18,6 +17,7 @@ from flobc.protocol.joint_scoring import (
     read_loss,
 )
 from flobc.protocol.messages import Measurement
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ScoringParams
 from flobc.protocol.trust import INITIAL_TRUST, Scored, TrustEntry, TrustParams, TrustState
 from flobc.protocol.trust_policies import credit, effective_trust
@@ -42,18 +42,18 @@ def passes(draw, measured=rows):
     return honest, draw(st.lists(measured, min_size=faulty, max_size=faulty))
 
 
-def judge(share, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES):
+def judge(share, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES, *, progress=None):
     established = [True] * UPDATES
     return compute_evidence(
         scores,
         lengths=lengths,
         weights=weights,
-        expected=compute_expected(weights, lengths, max(lengths), [10**6] * UPDATES),
         trust=[INITIAL_TRUST // 2] * UPDATES,
         is_established=established,
         active=UPDATES,
-        faulty=faulty,
-        lone_share=share,
+        doubted=faulty,
+        progress=progress or [PPM] * len(scores),
+        lone_validator=share,
     )
 
 
@@ -70,21 +70,29 @@ def test_a_loss_is_read_exactly(loss):
 def test_liars_move_no_gain_out_of_the_honest_range(given_pass, lengths, weights):
     """JOINT-7."""
     honest, lies = given_pass
-    nothing = (0,) * UPDATES  # no gain is expected of an update without weight, so its evidence is its gain
-    alone = [judge(OUTVOTED, [own], 0, lengths, nothing) for own in honest]
-    gains = judge(OUTVOTED, honest + lies, len(lies), lengths, nothing)
+    alone = [judge(OUTVOTED, [own], 0, lengths, weights) for own in honest]
     outvoted, protected = (judge(each, honest + lies, len(lies), lengths, weights) for each in (OUTVOTED, BELIEVED))
     for place, column in enumerate(zip(*alone, strict=True)):
-        assert min(column) <= gains[place] <= max(column)
+        assert min(column) <= outvoted[place] <= max(column)
         assert outvoted[place] <= protected[place]
 
 
-@given(passes(losses), st.none() | st.integers(-9 * 10**18, 9 * 10**18))
-def test_liars_move_the_lone_share_no_further_than_an_honest_validator(given_pass, initial_loss):
+@given(passes(), sizes, st.integers(0, PPM))
+def test_liars_gain_no_budget_by_claiming_more_progress_than_the_honest_validators(given_pass, weights, progress):
     """JOINT-7."""
     honest, lies = given_pass
-    alone = [compute_lone_share(DEFAULT, initial_loss, [own]) for own in honest]
-    assert 0 <= min(alone) <= compute_lone_share(DEFAULT, initial_loss, honest + lies) <= max(alone) <= 10**6
+    true, claimed = (
+        judge(BELIEVED, honest + lies, len(lies), weights=weights, progress=[progress] * len(honest) + [own] * len(lies))
+        for own in (progress, PPM)
+    )
+    assert claimed == true
+
+
+@given(losses, losses)
+def test_progress_is_a_share_and_needs_a_loss_below_that_of_a_constant_answer(parent, constant):
+    """JOINT-7: also for losses of 0 or less."""
+    progress = compute_progress(Measurement(parent, 0, constant=constant))
+    assert 0 <= progress <= (PPM if read_loss(parent) < read_loss(constant) else 0)
 
 
 @given(passes(st.builds(Measurement, losses, losses)))

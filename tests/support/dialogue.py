@@ -226,7 +226,7 @@ class Chain:
     ) -> Assessment:
         """An unsigned assessment of the current pass. ``scores`` go by the trainer's index, or -1 for newcomers.
 
-        ``losses`` may name ``parent`` (default 1) and ``model`` (0.875). The novelties equal the scores.
+        ``losses`` may name ``parent`` and ``constant`` (default 1), and ``model`` (0.875). Novelties equal the scores.
         """
         scoring, key = self.state.scoring, self.validators[validator].public_key
         assert scoring is not None, "no round is being scored"
@@ -234,7 +234,7 @@ class Chain:
         trainers = [indices.get(scoring.body.decisions[at].trainer, -1) for at in scoring.body.scored]
         cosines = tuple(round((scores or {}).get(at, USEFUL) * SCORE_ONE) for at in trainers)
         parent, model = encode_loss(losses.get("parent", 1.0)), encode_loss(losses.get("model", 0.875))
-        measured = Measurement(parent, model, cosines, cosines)
+        measured = Measurement(parent, model, cosines, cosines, encode_loss(losses.get("constant", 1.0)))
         return Assessment(self.state.chain, key, scoring.height, scoring.number, measured)
 
     def assess(

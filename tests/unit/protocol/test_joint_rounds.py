@@ -10,7 +10,7 @@ from flobc.errors import UsageError
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, find_body_defect
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
-from flobc.protocol.joint_scoring import MAX_PASSES, compute_expected, compute_limit, encode_loss
+from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
@@ -26,23 +26,14 @@ HARMFUL = -1.0
 FLOOR = SIMPLE.trust.floor
 REFUSED = 9.0
 """A loss to which validators object. The parent's loss is 1."""
+CONSTANT = 4.0
+"""A loss of a constant answer, with which the parent's progress is 3/4."""
 NESTEROV = replace(SIMPLE.optimizer, name="nesterov")
 
 
-def start(trainers: int = 5, scheme: str = "bsp", **changes) -> Chain:
+def start(trainers: int = 5, scheme: str = "bsp", validators: int = 4, **changes) -> Chain:
     """A chain in the first pass of its first round, with one update of each trainer."""
-    chain = Chain(trainers=trainers, params=build_joint_params(scheme, **changes))
-    chain.fix_updates()
-    return chain
-
-
-def start_after_progress(**changes) -> Chain:
-    """A chain in the first pass of its second round. Its first loss was 4, and no trainer has a reserve of trust."""
-    chain = Chain(trainers=5, params=build_joint_params(**changes))
-    for validator in range(4):
-        chain.report(validator, 4_000_000)
-    chain.fix_updates()
-    finish(chain, dict.fromkeys(range(5), 0.0))
+    chain = Chain(trainers=trainers, validators=validators, params=build_joint_params(scheme, **changes))
     chain.fix_updates()
     return chain
 
@@ -162,6 +153,8 @@ INFINITE, NOT_A_NUMBER = 0x7F800000, 0xFFC00000
                 {"novelties": (0, 0, 0, -1_000_001)},
                 {"parent": INFINITE},
                 {"model": NOT_A_NUMBER},
+                {"constant": INFINITE},
+                {"constant": NOT_A_NUMBER},
             )
         ),
     ],
@@ -223,15 +216,15 @@ def test_a_validator_that_is_down_delays_one_pass_and_is_awaited_when_it_writes_
 def test_invalid_timeouts_of_a_pass():
     """JOINT-5: before a quorum has assessed, twice, for the open round or an earlier pass, or when convicted."""
     chain = start()
-    chain.assess({0: HARMFUL}, by=range(2))
+    chain.assess(by=range(2), model=REFUSED)
     with chain.refuses("JOINT-5"):
         chain.timeout(0, step=1)
-    chain.assess({0: HARMFUL}, by=[2])
+    chain.assess(by=[2], model=REFUSED)
     chain.timeout(0)
     for wrong in ({"validator": 0}, {"validator": 1, "step": 0}, {"validator": 1, "height": 2}):
         with chain.refuses("JOINT-5"):
             chain.timeout(**wrong)
-    chain.assess({0: HARMFUL}, by=[3])
+    chain.assess(by=[3], model=REFUSED)
     chain.assess(by=range(3))
     assert chain.state.scoring.timeouts == ()
     with chain.refuses("JOINT-5"):
@@ -269,38 +262,36 @@ def test_trainers_that_miss_a_round_count_for_the_median_norm():
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 6
 
 
-def test_a_harmful_update_loses_its_weight_within_the_round():
-    """JOINT-2, JOINT-9, JOINT-10, TRUST-20, AGG-W3."""
+def test_the_bound_on_lengths_does_not_fall_below_that_of_the_first_updates():
+    """AGG-W10: the model comes to fit two of three sites. In between, the bound follows their longer updates."""
+    chain = Chain(trainers=3, params=build_joint_params(norm_factor_ppm=2 * PPM))
+    clips = []
+    for usual in (1_000, 2_000, 10, 10):
+        chain.fix_updates(*(chain.update(at, norm=usual if at else 8_000) for at in range(3)))
+        finish(chain)
+        clips.append(get_decision(chain, 0).clip)
+    assert clips == [FACTOR_ONE // divisor for divisor in (4, 2, 4, 4)]
+
+
+def test_a_harmful_trainer_loses_weight_in_the_next_round_and_all_of_it_in_the_third():
+    """JOINT-2, JOINT-9, JOINT-10, TRUST-20, AGG-W3: evidence adds no pass."""
     chain = start(min_total_weight_ppm=1_000_000)
-    block = finish(chain, {4: HARMFUL})
-    assert list_reasons(block) == ["ACCEPTED"] * 5
-    assert [item.weights[4] for item in block.body.passes] == [WEIGHT_ONE // 5, WEIGHT_ONE // 17]
+    blocks = [finish(chain, {4: HARMFUL}), play(chain, {4: HARMFUL})]
+    assert [list_reasons(block) for block in blocks] == [["ACCEPTED"] * 5] * 2
+    assert [item.weights[4] for block in blocks for item in block.body.passes] == [WEIGHT_ONE // 5, WEIGHT_ONE // 17]
     assert (get_decision(chain, 4).score, chain.trust(4)) == (-1_000_000, FLOOR)
     assert list_reasons(play(chain, {4: HARMFUL}))[4] == "LOW_TRUST"
     assert {item.weight for item in chain.blocks[-1].accepted} == {WEIGHT_ONE // 4}
 
 
-def test_an_update_that_a_later_pass_leaves_out_is_rejected_for_its_score():
-    """JOINT-2, JOINT-9: two passes take the initial trust, and the third assesses the rest."""
-    chain = start(3)
-    block = finish(chain, {0: HARMFUL})
-    assert [item.weights[0] > 0 for item in block.body.passes] == [True, True, False]
-    assert (list_reasons(block)[0], len(block.accepted)) == ("LOW_SCORE", 2)
-
-
-def test_bad_luck_counts_once_although_the_step_is_shortened_twice():
+def test_only_the_last_pass_gives_evidence_and_no_pass_changes_a_weight():
     """JOINT-9."""
     chain = start()
     for _ in range(2):
-        chain.assess({0: -0.1}, model=REFUSED)
-    assert len(finish(chain, {0: -0.1}).body.passes) == 3
+        chain.assess({0: -0.1, 1: HARMFUL}, model=REFUSED)
+    assert [item.weights for item in finish(chain, {0: -0.1}).body.passes] == [(WEIGHT_ONE // 5,) * 5] * 3
     assert chain.trust(0) == 3 * INITIAL_TRUST // 4
-
-
-@pytest.mark.parametrize(("trainers", "passes"), [(8, 2), (9, 1)])
-def test_a_pass_is_repeated_only_if_it_takes_a_twelfth_of_the_weight(trainers, passes):
-    """JOINT-9: three quarters of one trainer's trust are 9.1 % of the weight of 8, and 8.1 % of that of 9."""
-    assert len(finish(start(trainers), {0: HARMFUL}).body.passes) == passes
+    assert chain.trust(1) == chain.trust(2)
 
 
 def test_any_harm_costs_trust():
@@ -322,38 +313,13 @@ def test_lasting_harm_takes_all_weight_only_if_it_is_as_large_as_a_usual_gain(sc
     assert len(last.accepted) == accepted
 
 
-@pytest.mark.parametrize(
-    ("examples", "norm", "changes", "expected"),
-    [
-        (100, 1_000, {}, 0),
-        (400, 1_000, {}, 0.6),  # it has the weight 1/2, and the usual weight is 5/16
-        (400, 10, {}, 0.6),  # a short update dilutes the step
-        (100, 1_500, {}, 1.25),
-        (100, 2_000, {}, 2),
-        (20, 2_000, {}, 0),
-        (400, 2_000, {"norm_factor_ppm": 0}, 0),
-    ],
-)
-def test_leverage_above_the_usual_must_be_earned(examples, norm, changes, expected):
-    """JOINT-7: an update without a gain falls short by what is expected of it."""
-    chain = Chain(trainers=5, params=build_joint_params(weight_by="examples", **{"norm_factor_ppm": 2 * PPM} | changes))
+def test_a_heavy_and_long_update_without_harm_costs_no_trust():
+    """JOINT-7: a large site's gains stay near 0 once the model has enough of its kind of data."""
+    chain = Chain(trainers=5, params=build_joint_params(weight_by="claims", norm_factor_ppm=2 * PPM))
     others = [chain.update(at, num_examples=100, norm=1_000) for at in range(1, 5)]
-    chain.fix_updates(chain.update(0, num_examples=examples, norm=norm), *others)
-    chain.assess({0: 0.0})
-    finish(chain, dict.fromkeys(range(5), 0.0))
-    assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1 - expected / 4), abs=10)
-
-
-def test_an_agreed_size_need_not_earn_its_leverage():
-    """JOINT-7: four times the median size entitles to four times the weight, and to twice the length."""
-    shared = ([4, 1, 1, 1, 1], [20, 10, 10, 10, 10], 10)
-    assert compute_expected(*shared, [2 * PPM] + [PPM] * 4) == [0] * 5
-    assert compute_expected(*shared, [PPM] * 5) == [2 * PPM] + [0] * 4
-
-
-def test_updates_without_weight_raise_no_expectation_of_the_others():
-    """JOINT-7."""
-    assert compute_expected([1, 1] + [0] * 98, [1] * 100, 1, [PPM] * 100) == [0] * 100
+    chain.fix_updates(chain.update(0, num_examples=400, norm=2_000), *others)
+    finish(chain, {0: 0.0})
+    assert chain.trust(0) == INITIAL_TRUST
 
 
 def test_a_score_that_changes_its_sign_costs_no_weight():
@@ -383,7 +349,9 @@ def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
     assert chain.trust(crowd[0]) == INITIAL_TRUST // 2
     chain.fix_updates(*(chain.update(one, norm=10**6) for one in crowd), *map(chain.update, range(3)))
     assert all(item.weight and item.clip < FACTOR_ONE for item in chain.state.scoring.body.decisions[:6])
-    assert list_reasons(finish(chain, {-1: HARMFUL})) == ["LOW_SCORE"] * 6 + ["ACCEPTED"] * 3
+    finish(chain, {-1: HARMFUL})
+    chain.fix_updates(*map(chain.update, [*crowd, *range(3)]))
+    assert list_reasons(finish(chain)) == ["LOW_TRUST"] * 6 + ["ACCEPTED"] * 3
 
 
 def test_a_third_of_the_trainers_do_not_excuse_each_other_in_a_small_round():
@@ -397,7 +365,8 @@ def test_a_third_of_the_trainers_do_not_excuse_each_other_in_a_small_round():
 def test_a_high_floor_of_trust_leaves_nobody_out():
     """TRUST-22."""
     chain = start(floor=INITIAL_TRUST, cap=INITIAL_TRUST)
-    assert len(finish(chain, {0: HARMFUL}).accepted) == 5
+    finish(chain, {0: HARMFUL})
+    assert [len(play(chain, {0: HARMFUL}).accepted) for _ in range(2)] == [5, 5]
 
 
 def test_trouble_that_all_share_costs_no_trainer_its_trust():
@@ -422,22 +391,22 @@ def test_trouble_that_all_share_costs_no_trainer_its_trust():
     ],
 )
 def test_one_validator_protects_updates_within_the_budget(share_ppm, parent, own, others, is_protected):
-    """JOINT-7: although it claims that the loss is 0."""
-    chain = start_after_progress(lone_validator_ppm=share_ppm)
+    """JOINT-7: although it claims that the loss is 0. A trained first model has progress in the first round."""
+    chain = start(lone_validator_ppm=share_ppm)
     while chain.state.scoring is not None:
-        chain.assess({0: own}, by=[3], parent=0.0)
-        chain.assess({0: others}, parent=parent)
+        chain.assess({0: own}, by=[3], parent=0.0, constant=CONSTANT)
+        chain.assess({0: others}, parent=parent, constant=CONSTANT)
     chain.commit()
     assert (chain.trust(0) >= INITIAL_TRUST) == is_protected
 
 
 def test_protected_updates_settle_at_the_budget():
     """JOINT-7: a liar's accomplices keep the weight with which they undo 9/16 of the others' progress, and no more."""
-    chain = start_after_progress()
+    chain = start()
     for _ in range(12):
         while chain.state.scoring is not None:
-            chain.assess({0: 1.0, 1: 1.0}, by=[3])
-            chain.assess({0: -0.125, 1: -0.125})
+            chain.assess({0: 1.0, 1: 1.0}, by=[3], constant=CONSTANT)
+            chain.assess({0: -0.125, 1: -0.125}, constant=CONSTANT)
         weights = [item.weight for item in chain.commit().body.decisions]
         chain.fix_updates()
     assert 1.25 * sum(weights[:2]) / sum(weights[2:]) == pytest.approx(9 / 16, abs=0.01)
@@ -445,37 +414,73 @@ def test_protected_updates_settle_at_the_budget():
 
 def test_protection_builds_no_reserve_that_pays_for_harm_beyond_the_budget():
     """JOINT-7: a liar's accomplice is almost harmless in one round, and very harmful in the next."""
-    chain = start_after_progress()
+    chain = start()
     for score in (-0.00001, -0.00001, HARMFUL):
         assert chain.trust(0) == INITIAL_TRUST
         while chain.state.scoring is not None:
-            chain.assess({0: 1.0}, by=[3])
-            chain.assess({0: score})
-        block = chain.commit()
+            chain.assess({0: 1.0}, by=[3], constant=CONSTANT)
+            chain.assess({0: score}, constant=CONSTANT)
+        chain.commit()
         chain.fix_updates()
-    assert block.body.decisions[0].weight <= WEIGHT_ONE // 17
+    assert chain.state.scoring.current.weights[0] <= WEIGHT_ONE // 17
 
 
-def test_a_reserve_of_trust_does_not_pay_for_refused_steps():
-    """JOINT-9: otherwise a third of the trainers could cancel every third step, and never lose weight."""
+@pytest.mark.parametrize(("own", "others", "is_protected"), [(1.0, 1.0, True), (3.5, 1.0, False), (0.0, 3.5, False)])
+def test_a_site_has_a_budget_only_if_the_model_fits_its_data_and_the_others(own, others, is_protected):
+    """JOINT-7: each of three validators finds only its own site's update useful, so no update has a gain."""
+    chain = start(3, validators=3)
+    chain.assess({0: 0.2, 1: -0.1, 2: -0.1}, by=[0], parent=own, constant=CONSTANT)
+    chain.assess({0: -0.2, 1: 0.2, 2: -0.1}, by=[1], parent=others, constant=CONSTANT)
+    chain.assess({0: -0.2, 1: -0.1, 2: 0.2}, by=[2], parent=others, constant=CONSTANT)
+    chain.commit()
+    assert chain.trust(0) == (INITIAL_TRUST if is_protected else 7 * INITIAL_TRUST // 8)
+
+
+APPROVALS = [(2, 0, False), (2, 1, True), (3, 1, False), (3, 2, True), (4, 2, True), (6, 2, False), (6, 3, True)]
+
+
+@pytest.mark.parametrize(("validators", "approving", "is_enough"), APPROVALS)
+def test_an_update_needs_more_than_a_third_of_the_validators(validators, approving, is_enough):
+    """JOINT-7, JOINT-10: one of three sites does not approve itself, and one of two does not silence the other."""
+    chain = start(validators=validators)
+    chain.assess(by=range(approving))
+    finish(chain, {0: HARMFUL})
+    assert (chain.trust(0) >= INITIAL_TRUST) == is_enough
+    assert (get_decision(chain, 0).score > 0) == is_enough
+
+
+@pytest.mark.parametrize(("validators", "approving", "is_enough"), APPROVALS)
+def test_a_step_needs_more_than_a_third_of_the_validators(validators, approving, is_enough):
+    """JOINT-8."""
+    chain = start(validators=validators)
+    chain.assess(by=range(approving))
+    chain.assess(model=REFUSED)
+    assert finish(chain).header.backstop is (Backstop.NONE if is_enough else Backstop.SHORT_STEP)
+
+
+def test_trainers_that_keep_cancelling_steps_use_up_their_reserve_of_trust():
+    """JOINT-9, TRUST-20: a round without a step gives evidence too."""
     chain = start(9)
     finish(chain)
     for _ in range(3):
         play(chain)
     assert chain.trust(0) == chain.state.params.trust.cap
-    chain.fix_updates()
-    while (scoring := chain.state.scoring) is not None:
-        chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
-    assert list_reasons(chain.commit()) == ["LOW_SCORE"] * 3 + ["ACCEPTED"] * 6
+    for _ in range(4):
+        chain.fix_updates()
+        while (scoring := chain.state.scoring) is not None:
+            chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
+        chain.commit()
+    assert [block.header.backstop for block in chain.blocks[-4:]] == [Backstop.NO_STEP] * 3 + [Backstop.SHORT_STEP]
+    assert list_reasons(chain.blocks[-1]) == ["LOW_TRUST"] * 3 + ["ACCEPTED"] * 6
 
 
 def test_the_share_of_a_liar_that_is_left_out_does_not_pass_to_its_accomplice():
-    """AGG-W2, AGG-W3: each of the two claims counts as 200 examples."""
+    """AGG-W2, AGG-W3: each of the two claims counts as 100 examples."""
     chain = Chain(trainers=6, params=build_joint_params(weight_by="examples"))
-    chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
-    finish(chain, {0: HARMFUL})
-    chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
-    assert chain.state.scoring.current.weights[:2] == (0, WEIGHT_ONE // 5)
+    for _ in range(3):
+        chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
+        block = finish(chain, {0: HARMFUL})
+    assert block.body.passes[0].weights[:2] == (0, WEIGHT_ONE // 5)
 
 
 def test_one_validator_rejects_nothing():
@@ -491,6 +496,7 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
     """JOINT-2, JOINT-3, TRUST-22."""
     chain = start(liveness_rounds=1)
     finish(chain, {0: HARMFUL})
+    play(chain, {0: HARMFUL})
     for _ in range(3):
         block = play(chain, {0: HARMFUL})
         assert (block.rejected[0].reason, block.rejected[0].weight, len(block.body.passes)) == (Reason.LOW_TRUST, 0, 1)
@@ -566,6 +572,8 @@ def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
         ({"optimizer": NESTEROV}, 0.527, [Backstop.NONE, Backstop.PLAIN_STEP]),
         ({"optimizer": NESTEROV}, 0.523, [Backstop.NONE]),
         ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 0.7, [Backstop.NONE]),
+        ({"optimizer": NESTEROV, "max_regression_ppm": 20_000}, 0.552, [Backstop.NONE, Backstop.PLAIN_STEP]),
+        ({"optimizer": NESTEROV, "max_regression_ppm": 20_000}, 0.548, [Backstop.NONE]),
         ({}, 0.7, [Backstop.NONE]),
     ],
 )
