@@ -22,7 +22,7 @@ class Influence(NamedTuple):
     """The most that some trainers can do together.
 
     ``share`` is their part of the weight, from 0 to 1. ``step`` is the length of what they add to the round's mean, in
-    median lengths of an update. It is None if no median of the same round bounds the updates.
+    median lengths of an update (AGG-W10). It is None if no median of the same round bounds the updates.
     """
 
     share: Fraction

@@ -31,8 +31,9 @@ from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import SCORE_ONE, get_chain_id
+from flobc.protocol.joint_scoring import count_doubted
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.quorum import get_fault_tolerance, get_quorum
+from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import LightClient
 from flobc.version import __version__
 
@@ -180,7 +181,7 @@ class Explorer:
             "genesis": genesis,
             "metric_title": title,
             "get_quorum": get_quorum,
-            "get_fault_tolerance": get_fault_tolerance,
+            "count_doubted": count_doubted,
             "PPM": PPM,
             "is_trusted": is_trusted,
             "annotations": annotations,

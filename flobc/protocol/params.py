@@ -73,8 +73,8 @@ class ScoringParams:
     lone_validator_ppm: U32 = declare(
         PPM,
         "how much of the other updates' progress may be undone by updates which only one validator finds useful; it is "
-        "granted as the loss falls, a quarter of it at half the first loss; more serves a minority whose data only one "
-        "validator has, but lets a lying validator slow the chain as much",
+        "granted as the loss falls, a quarter of it at half the loss of a constant answer; more serves a minority "
+        "whose data only one validator has, but lets a lying validator slow the chain as much",
         maximum=PPM,
         read_if=(when("scoring", "joint"),),
     )

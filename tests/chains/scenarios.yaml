@@ -21,7 +21,7 @@ joint_one_validator:
 joint_three_sites:
   run: {trainers: 3, validators: 3, rounds: 6, sync: bsp, scoring: joint, codec: int16}
   training: {epochs: 4}
-  data: {partition: "dirichlet:0.3", validator_partition: "dirichlet:0.3"}
+  data: {partition: "dirichlet:0.3", validator_partition: sites}
 reconfiguration:
   run: {trainers: 5, validators: 5, rounds: 7, sync: bap, scoring: joint, admission: open, round_timeout: 3s, aggregator: geometric_median, codec: int16}
   attacks: {validators: ["equivocating@20%"]}

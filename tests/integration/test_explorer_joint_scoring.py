@@ -27,7 +27,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
         task="examples.numpy_task:task",
         directory=tmp_path_factory.mktemp("joint") / "run",
         trainers=8,
-        validators=4,
+        validators=3,  # they tolerate no fault, but a score is still the second highest vote (JOINT-10)
         rounds=ROUNDS,
         workers=1,
         partition="dirichlet:0.5",

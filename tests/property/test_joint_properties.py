@@ -82,7 +82,9 @@ def test_liars_gain_no_budget_by_claiming_more_progress_than_the_honest_validato
     """JOINT-7."""
     honest, lies = given_pass
     true, claimed = (
-        judge(BELIEVED, honest + lies, len(lies), weights=weights, progress=[progress] * len(honest) + [own] * len(lies))
+        judge(
+            BELIEVED, honest + lies, len(lies), weights=weights, progress=[progress] * len(honest) + [own] * len(lies)
+        )
         for own in (progress, PPM)
     )
     assert claimed == true

@@ -145,7 +145,7 @@ def build_joint_scoring() -> dict[str, Any]:
     """Give an assessment, and the block and the state after a round with a clip and a short step."""
     chain = Chain(validators=2, trainers=2, params=build_joint_params())
     chain.fix_updates(chain.update(0), chain.update(1, norm=10_000))
-    assessment = sign(chain.build_assessment(0, {0: 0.25}, model=2.0), chain.validators[0])
+    assessment = sign(chain.build_assessment(0, {0: 0.25}, model=2.0, constant=4.0), chain.validators[0])
     chain.send(assessment)
     chain.assess(model=2.0)
     chain.assess()

@@ -95,10 +95,10 @@ function checkVotes(hex, decision, header) {
   const shown = Array.from(document.querySelectorAll("[data-vote]"), (row) => row.dataset.vote);
   require(votes.map((vote) => `${vote.validator}:${vote.score}`).join() === shown.join(), "this page shows other votes");
   if (header.passes_root !== computeRoot([]) && isScored(decision)) {
-    // joint scoring takes the highest vote that cannot be a lie (JOINT-10)
-    const faulty = Math.floor((header.validators.length - 1) / 3);
+    // joint scoring takes the highest vote that more than a third of the validators reach (JOINT-10)
+    const doubted = Math.floor(header.validators.length / 3);
     const ranked = votes.map((vote) => vote.score).sort((a, b) => b - a);
-    require(ranked[faulty] === decision.score, "the score does not follow from the votes");
+    require(ranked[doubted] === decision.score, "the score does not follow from the votes");
     return;
   }
   // if most votes report a fault, the score is the lowest possible one, whatever the other votes are
