@@ -16,11 +16,11 @@ notes:
     knows the other eight. In other-inputs, the smallest site's images are rotated. In rare-outcome, one example in ten
     is positive, but half of the test examples are.
   - >
-    Chains run for 30 rounds and deliver their last model. Pooled training and the sites alone take three times as many
+    Chains run for the default 50 or 100 rounds and deliver their last model. Pooled training and the sites alone take three times as many
     steps, and keep the model with the lowest validation loss. A site alone is tested only on its own kind of data, which
     is easy if it has few classes.
 simulation:
-  run: {rounds: 30, encryption: false}
+  run: {encryption: false}
 parts:
   - name: table
     title: A table
@@ -44,10 +44,34 @@ parts:
           - {name: default}
           - {name: fedavg, simulation: {run: {preset: fedavg}}}
           - {name: alone, centralised: per_site}
-    measures: &measures [final_accuracy, worst_site_accuracy]
+    measures: &measures [final_accuracy, worst_site_accuracy, warned]
     charts: &charts
       - {kind: heat_map, title: Overall, measure: final_accuracy, x: training, y: situation}
       - {kind: heat_map, title: Worst site, measure: worst_site_accuracy, x: training, y: situation}
+  - name: mistakes
+    title: A mistake at the last of 3, 4 or 5 sites, and what the others reach
+    axes:
+      - name: situation
+        points:
+          - {name: 3-absent, simulation: {run: {task: "digits:sites=3,mistake=absent"}}}
+          - {name: 3-codes, simulation: {run: {task: "digits:sites=3,mistake=codes"}}}
+          - {name: 3-units, simulation: {run: {task: "digits:sites=3,mistake=units"}}}
+          - {name: 3-labels, simulation: {run: {task: "digits:sites=3,mistake=labels"}}}
+          - {name: 4-absent, simulation: {run: {task: "digits:sites=4,mistake=absent"}}}
+          - {name: 4-codes, simulation: {run: {task: "digits:sites=4,mistake=codes"}}}
+          - {name: 4-units, simulation: {run: {task: "digits:sites=4,mistake=units"}}}
+          - {name: 4-labels, simulation: {run: {task: "digits:sites=4,mistake=labels"}}}
+          - {name: 5-absent, simulation: {run: {task: "digits:sites=5,mistake=absent"}}}
+          - {name: 5-codes, simulation: {run: {task: "digits:sites=5,mistake=codes"}}}
+          - {name: 5-units, simulation: {run: {task: "digits:sites=5,mistake=units"}}}
+          - {name: 5-labels, simulation: {run: {task: "digits:sites=5,mistake=labels"}}}
+      - name: training
+        points:
+          - {name: default}
+          - {name: fedavg, simulation: {run: {preset: fedavg}}}
+    measures: [final_accuracy, mistake_found, healthy_named]
+    charts:
+      - {kind: heat_map, title: The other sites, measure: final_accuracy, x: training, y: situation}
   - name: images
     title: Images
     axes:

@@ -34,6 +34,25 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
     # FedAvg, except that harmful updates lose weight. While all trainers have their initial trust or more, the chain
     # computes Flower's model. The backstop would change it even then (ADR 36).
     "flower": {**_FEDAVG, "scoring": "joint", "max_regression": "0%", "norm_factor": "0%"},
+    # The fit that pooled data would give, for a convex model such as a logistic regression. Each update is the gradient
+    # over all of a trainer's examples, and nothing changes its weight or length. Yogi needs no rate that fits the data:
+    # where steps oscillate, its second moment grows until they stop (ADR 60).
+    "exact": {
+        "rounds": 200,
+        "optimizer": "sgd",
+        "learning_rate": 1,
+        "schedule": "constant",
+        "steps": 1,
+        "batch_size": 10_000_000,
+        "clip_norm": 0,
+        "server_optimizer": "yogi",
+        "server_learning_rate": 1,  # with 0.3, nearly equal columns stayed 0.14 standard errors off
+        "trust": "none",
+        "weight_by": "claims",
+        "norm_factor": "0%",
+        "max_regression": "0%",
+        "codec": "float32",
+    },
     # The paper's best configuration. Every trainer holds all examples, and takes 250 batches of 32 in each round; the
     # paper drew 18,000 of 60,000 digits. If all shards are alike, whole updates show noise best (ADR 3).
     "paper": {
@@ -69,8 +88,10 @@ ADAPTABLE = ("default", "flower")
 """The presets whose rules a task's suggestions may change. The others repeat a published method."""
 
 WARNINGS = {
+    "exact": "To reach the pooled fit, the preset exact uses every update in full, also one from a site with a mistake "
+    "or an attacker. Check the sites first with a run under --preset default.",
     "flower": "To compute Flower's model, the preset flower has no backstop, and no limit on an update's "
-    "norm or on the examples that a trainer claims. If trainers may be dishonest, use --preset default."
+    "norm or on the examples that a trainer claims. If trainers may be dishonest, use --preset default.",
 }
 
 IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {

@@ -83,6 +83,8 @@ def resolve(
     directory: Path | None = None,
     purpose: Purpose = "run",
     in_force: Configuration | None = None,
+    *,
+    is_study: bool = False,
 ) -> Resolution:
     """Return the settings for a request, and its task. This loads no data and writes nothing.
 
@@ -92,6 +94,7 @@ def resolve(
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
         in_force: The stored chain's validators and params, if a plan may have replaced those of its genesis.
+        is_study: Whether the system ends for good after its ``rounds``. Others run for ever, or can be extended.
 
     **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
     DataError if the stored chain is damaged.
@@ -118,7 +121,9 @@ def resolve(
         _ask_task(task, stored.trainers, asked)
     else:
         stored = ResolvedSettings()
-        values, task = _begin(asked, task, purpose)
+        values, task = _begin(asked, task, purpose, is_final=purpose != "system" or is_study)
+        if is_study:
+            privacy_defaults.validate_budget(values.by_name)
     return Resolution(_finish(stored, values, asked, purpose), task)
 
 
@@ -223,8 +228,8 @@ def _load_task(name: str) -> Task:
         raise ParameterError("task", str(error)) from error
 
 
-def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
-    """Return the values of a new chain, and its task."""
+def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose, *, is_final: bool) -> tuple[_Values, Task]:
+    """Return the values of a new chain, and its task. ``is_final``: no plain restart trains beyond ``rounds``."""
     values = _Values(ResolvedSettings())
     known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
     if task is None and _is_private(known) and "task" in asked:
@@ -234,12 +239,15 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
     preset = asked.get("preset") or suggested.get("preset", DEFAULT)
     if preset not in ADAPTABLE:  # it keeps its own rules, but must not take privacy away
         kept = (name for name in suggested if name.startswith("dp_") or not PARAMETERS[name].is_of_chain)
-        suggested = {name: suggested[name] for name in kept}
+        own = _read_preset(preset).keys() & {"rounds", "schedule"}
+        suggested = {name: suggested[name] for name in kept if name not in own}
+    if not is_final:  # it would go on with a rate near 0
+        suggested = {name: value for name, value in suggested.items() if name != "schedule"}
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggested, TASK)
     values.apply(asked, GIVEN)
-    has_end = purpose != "system" or "rounds" in asked
+    has_end = is_final or "rounds" in asked
     if not has_end:
         _require_no_end({name: suggested[name] for name in suggested if name.startswith("dp_")} | asked)
     for derived, source in _derive(values.by_name, asked, purpose, has_end=has_end):
@@ -251,7 +259,7 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
 
 
 def _is_private(values: Given) -> bool:
-    return bool(values["dp_epsilon"] or values["dp_noise_multiplier"])
+    return bool(values.get("dp_epsilon") or values.get("dp_noise_multiplier"))
 
 
 def _list_training(task: Task) -> dict[str, Any]:
@@ -274,7 +282,9 @@ def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
             flag = PARAMETERS[name].flag
             raise ParameterError(name, f"{flag} has no effect on {task.name}, because {unread[name]}; leave it out.")
     try:
-        return _expand(read_values(suggestions.values))
+        return _expand(
+            read_values({**suggestions.values, **({} if _is_private(asked) else suggestions.without_privacy)})
+        )
     except UsageError as error:
         raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
 
@@ -300,7 +310,7 @@ def _derive(values: Given, asked: Given, purpose: Purpose, *, has_end: bool) -> 
         yield {"validators": values["trainers"]}, f"--validator-partition {BY_SITE}"
     if purpose != "system" and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
-    if asked.get("schedule", "constant") != "constant":
+    if values["schedule"] != "constant" and ("schedule" in asked or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
     if values["optimizer"] != "sgd" and not _is_private(values):
         for (parameter, rule), defaults in WITH_LOCAL_ADAM.items():

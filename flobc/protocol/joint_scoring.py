@@ -38,6 +38,11 @@ MAX_EVIDENCE = 3 * PPM
 
 It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would drain the reserve.
 """
+SITE_HARM = 3 * PPM
+"""The harm, in usual gains, that a site may do if the model fits its data perfectly.
+
+With 2, the largest of three honest sites lost two fifths of its weight in the early rounds, and did not get it back.
+"""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
@@ -124,7 +129,7 @@ def compute_evidence(
     >>> compute_evidence(scores, trust=[PPM] * 3, progress=[0] * 4, lone_validator=PPM, **shared)
     [2000000, 1000000, -500000]
 
-    It undoes a sixth of what the others bring. At half the progress a quarter is allowed, and the fourth validator protects it:
+    It undoes a sixth of what the others bring. A progress of a half allows a quarter, so it is protected:
 
     >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
     0
@@ -137,14 +142,14 @@ def compute_evidence(
     lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[doubted] < 0]
     cost = -sum(weights[index] * gains[index] for index in lone)
     gained = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
-    usual = sum(weights) * PPM
     common = median_low(progress)
     for index in lone:
         # A true minority costs the others more as the loss falls, about with the square of the progress. So a liar's
         # accomplices cannot hold a model near a constant answer. Among a few sites, all updates can be lone and none
         # gains. There, the model fits an honest site's data, but not data with a mistake.
         _, own = max((row[index], value) for row, value in zip(rows, progress, strict=True))
-        if budget := max(gained * common**2, usual * min(own, common) ** 2) * lone_validator // PPM**3:
+        allowed = max(gained * common**2, weights[index] * SITE_HARM * min(own, common) ** 2)
+        if budget := allowed * lone_validator // PPM**3:
             # The steepest evidence keeps the recovery of trust (TRUST-20) from holding the cost far above the budget.
             unused = (budget - cost) * MAX_EVIDENCE // budget
             # An unused budget only restores trust. A reserve from harmless rounds would pay for any harm in the others.

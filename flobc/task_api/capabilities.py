@@ -30,8 +30,10 @@ class Suggestions:
 
     Args:
         values: Parameters as keywords of ``run``, such as ``{"participation": "50%"}``. A ``preset`` among them applies
-            if the user names none. The presets that repeat a published method keep their own rules.
+            if the user names none. The presets that repeat a published method keep their own rules. A ``schedule``
+            applies to runs and studies, whose last round is known.
         unread: The parameters that the task ignores, each with the reason. A value for one of them is refused.
+        without_privacy: Further ``values`` for the task's own training, which differential privacy replaces.
 
     Examples:
         >>> from flobc import Suggestions
@@ -41,6 +43,7 @@ class Suggestions:
 
     values: Mapping[str, Any] = field(default_factory=dict)
     unread: Mapping[str, str] = field(default_factory=dict)
+    without_privacy: Mapping[str, Any] = field(default_factory=dict)
 
 
 class SuggestingTask(Protocol):

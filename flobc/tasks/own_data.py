@@ -53,7 +53,8 @@ from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
 from flobc.task_api.capabilities import Suggestions
-from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings, Vector
+from flobc.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
+from flobc.tasks.default_training import HIDDEN, IMAGE_LEARNING_RATE, NUMBER_LEARNING_RATE, SETTINGS, suggest_training
 from flobc.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.tasks.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
 from flobc.tasks.pretrained import (
@@ -73,10 +74,6 @@ from flobc.tasks.rare_classes import (
 from flobc.text.did_you_mean import suggest
 
 logger = logging.getLogger(__name__)
-
-HIDDEN = (64, 32)
-# A fixed number of steps, so that a round on a large table is quick, and small shards are not learnt by heart.
-SETTINGS = TrainSettings(learning_rate=0.1, batch_size=64, epochs=None, steps=4)
 
 
 def _compute_absolute_error(scale: float, _estimator: Any, scores: Array, labels: Array) -> float:
@@ -103,8 +100,18 @@ class DataTask(TorchTask):
         return self._notes
 
     def suggest_settings(self, trainers: int) -> Suggestions:
-        """Return no server optimiser for a pretrained model: it converges in a few rounds, and momentum overshoots."""
-        return Suggestions({"server_optimizer": "none"} if is_pretrained(self._options.model) else {})
+        """Return the settings that suit the model."""
+        options = self._options
+        if is_pretrained(options.model):  # it converges in a few rounds, and momentum overshoots
+            return Suggestions({"server_optimizer": "none"})
+        return Suggestions(without_privacy=suggest_training(is_table=bool(options.label or options.schema)))
+
+    def model_info(self) -> ModelInfo:
+        """Return the module's tensors, and a learning rate if the data needs a lower one than the default."""
+        with self._lock:
+            if self._info is None:
+                self._info = replace(super().model_info(), learning_rate=_choose_learning_rate(self.get_encoding()))
+            return self._info
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.
@@ -286,6 +293,14 @@ class DataTask(TorchTask):
 
     def _build_module(self) -> nn.Module:
         return build_module(self.get_encoding(), self._find_pretrained(self._source))
+
+
+def _choose_learning_rate(encoding: Mapping[str, Any]) -> float | None:
+    if is_pretrained(encoding["model"]):
+        return None
+    if not list_classes(encoding):
+        return NUMBER_LEARNING_RATE
+    return None if encoding["model"] in TABLE_MODELS else IMAGE_LEARNING_RATE
 
 
 def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:

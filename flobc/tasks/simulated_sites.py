@@ -15,18 +15,17 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.data.partitioning import BY_SITE
-from flobc.data.site_results import RepeatedExamples
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.capabilities import Suggestions
 from flobc.task_api.task import DataSource, Examples, Indices, Splits, Vector
 from flobc.tasks import fashion_variants
+from flobc.tasks.default_training import HIDDEN, IMAGE_LEARNING_RATE, SETTINGS, suggest_training
 from flobc.tasks.image_classification import load_digits
 from flobc.tasks.models import build_image_cnn, build_mlp
-from flobc.tasks.own_data import HIDDEN, SETTINGS
 
 DIFFERENCES = ("nothing", "labels", "classes", "inputs", "outcome")
-MISTAKES = ("none", "codes", "units", "labels")
+MISTAKES = ("none", "codes", "units", "labels", "absent")
 MAX_SITES = 9
 """With more, the smallest site of the digits has hardly any examples to validate on."""
 
@@ -64,7 +63,8 @@ class SiteOptions:
         trained: Whether the first model has learnt eight of the ten classes from other examples.
         mistake: What is wrong in one site's training and validation examples. ``codes``: each label has the code of
             the next class; ``units``: inputs are ten times too large before they are standardised; ``labels``: they
-            are shuffled. The test set then has only the other sites' examples.
+            are shuffled; ``absent``: there are none, for comparison. The test set then
+            has only the other sites' examples.
         mistaken_site: The site with the mistake, counted from 0; -1 is the last one.
     """
 
@@ -104,7 +104,8 @@ class SimulatedSites(TorchTask):
             if data_set == "digits"
             else partial(build_image_cnn, outputs, 1, 14, 14)
         )
-        super().__init__(name, build_model, partial(_load_sites, data_set, options), SETTINGS)
+        settings = SETTINGS if data_set == "digits" else replace(SETTINGS, learning_rate=IMAGE_LEARNING_RATE)
+        super().__init__(name, build_model, partial(_load_sites, data_set, options), settings)
         self._data_set = data_set
         self._options = options
 
@@ -116,7 +117,14 @@ class SimulatedSites(TorchTask):
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return a trainer and a validator for each site."""
-        return Suggestions({"trainers": self._options.sites, "partition": "groups", "validator_partition": BY_SITE})
+        return Suggestions(
+            {
+                "trainers": self._options.sites - (self._options.mistake == "absent"),
+                "partition": "groups",
+                "validator_partition": BY_SITE,
+            },
+            without_privacy=suggest_training(is_table=self._data_set == "digits"),
+        )
 
     def initial_vector(self, seed: int) -> Vector:
         """Return the first model, which is trained if the options say so. **Shapes**: (D,)."""
@@ -125,7 +133,7 @@ class SimulatedSites(TorchTask):
             return vector
         train = _load_pooled(self._data_set, self._source).train
         known = np.flatnonzero(train.labels[: len(train) // _EARLIER_SHARE] < _COMMON_CLASSES)
-        return self.train(vector, train[known], replace(SETTINGS, steps=_EARLIER_STEPS), seed).vector
+        return self.train(vector, train[known], replace(self.default_settings, steps=_EARLIER_STEPS), seed).vector
 
 
 def _load_pooled(data_set: str, source: DataSource) -> Splits:
@@ -156,12 +164,13 @@ def _load_sites(data_set: str, options: SiteOptions, source: DataSource) -> Spli
         parts = [_rotate(part, own == options.sites - 1) for part, own in zip(parts, owners, strict=True)]
     if options.mistake != "none":
         mistaken = options.mistaken_site % options.sites
-        for index in (0, 1):
-            parts[index] = _add_mistake(parts[index], owners[index] == mistaken, options.mistake, rng)
-        others = np.flatnonzero(owners[2] != mistaken)
-        parts[2] = parts[2][others]
-        owners[2] = owners[2][others]
-    parts[2] = RepeatedExamples(parts[2].features, parts[2].labels)
+        for index, own in enumerate(owners):
+            if index == 2 or options.mistake == "absent":
+                others = np.flatnonzero(own != mistaken)
+                parts[index] = parts[index][others]
+                owners[index] = own[others]
+            else:
+                parts[index] = _add_mistake(parts[index], own == mistaken, options.mistake, rng)
     names = np.array([f"site-{site}" for site in range(options.sites)])
     train, validation, test = (names[own] for own in owners)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)

@@ -145,7 +145,7 @@ _terms_options = bundle(
 )
 @_terms_options
 @argument("task", text("a task", metavar="TASK"), required=False)
-@option("--rounds", PARAMETERS["rounds"].kind, "number of rounds", default=PARAMETERS["rounds"].default, section=_TERMS)
+@option("--rounds", PARAMETERS["rounds"].kind, "number of rounds (default: as for flobc run)", section=_TERMS)
 @flag("--schema-is-public", "state that --schema reveals no person, so that all members may see it", section=_TERMS)
 @site_options
 @parameter_options(_PARAMETERS)
@@ -153,7 +153,7 @@ _terms_options = bundle(
 def propose(
     terms: Terms,
     task: str | None,
-    rounds: int,
+    rounds: int | None,
     schema_is_public: bool,
     location: SiteLocation,
     given: Given,
@@ -173,7 +173,8 @@ def propose(
         overview = read_running(client)
         sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
         sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
-        proposal = build_proposal(overview.federation.newest, terms, chosen, {**given, "rounds": rounds}, sample)
+        asked = given if rounds is None else {**given, "rounds": rounds}
+        proposal = build_proposal(overview.federation.newest, terms, chosen, asked, sample)
         overview = ask_site(client, proposal)
         view = find_study(overview, terms.name)
         for title, value in show_weights(read_study(client, overview, view)):
