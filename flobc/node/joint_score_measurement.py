@@ -133,6 +133,8 @@ def assess(
     restart = scoring.current.backstop is not Backstop.NONE
     built = engine.build_round(scoring.params, get_inputs(scoring.body), duty.parent, restart=restart)
     parent_loss = evaluate(duty.parent.model, parent).loss
+    # Not last, because a Flower server may store the last model that it evaluates.
+    constant_loss = references.get_constant_loss(parent, parent_loss)
     model_loss = evaluate(built.result.model, built.model).loss
 
     # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
@@ -153,7 +155,7 @@ def assess(
         encode_loss(model_loss),
         tuple(map(_encode, scores)),
         tuple(map(_encode, novelties)),
-        encode_loss(references.get_constant_loss(parent, parent_loss)),
+        encode_loss(constant_loss),
     )
 
 

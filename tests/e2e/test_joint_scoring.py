@@ -161,7 +161,9 @@ def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path,
     assert any(item.staleness for block in blocks for item in block.accepted) == (scheme != "bsp")
     assert {item.trainer for block in blocks for item in block.rejected} <= list_trainers(7)
     shares = sum_shares(blocks)
-    assert 4 * shares.pop(*list_trainers(7)) < statistics.median(shares.values())
+    # Without a barrier, only three of its updates count, and its scores act only on the later two.
+    ratio = 4 if scheme in ("bsp", "ssp") else 2
+    assert ratio * shares.pop(*list_trainers(7)) < statistics.median(shares.values())
     assert blocks[-1].header.loss < blocks[0].header.loss / 2
 
 

@@ -95,7 +95,7 @@ def test_a_block_with_passes_and_evidence_passes_and_a_cut_one_never() -> None:
     chain = Chain(params=build_joint_params())
     chain.send(chain.evidence(chain.update(0, k=1, norm=1), chain.update(0, k=1, norm=2)))
     chain.fix_updates()
-    chain.assess({2: -1.0})
+    chain.assess({2: -1.0}, model=9.0)
     chain.assess(model=9.0)
     chain.assess()
     block = chain.commit()

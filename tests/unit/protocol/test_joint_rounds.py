@@ -118,11 +118,11 @@ def test_an_update_that_is_decided_during_scoring_waits_for_the_next_round():
 
 
 def test_a_trainer_that_is_convicted_during_scoring_is_penalised_in_this_block():
-    """JOINT-1, CHAIN-12."""
+    """JOINT-1, CHAIN-12: the weights of this round are already fixed."""
     chain = start()
     chain.send(chain.evidence(chain.update(0), chain.update(0, norm=7)))
     block = finish(chain)
-    assert (len(block.accepted), len(block.body.evidence)) == (4, 1)
+    assert (len(block.accepted), len(block.body.evidence)) == (5, 1)
     assert chain.trust(0) == chain.state.params.trust.floor
 
 
@@ -465,12 +465,12 @@ def test_trainers_that_keep_cancelling_steps_use_up_their_reserve_of_trust():
     for _ in range(3):
         play(chain)
     assert chain.trust(0) == chain.state.params.trust.cap
-    for _ in range(4):
+    for _ in range(5):
         chain.fix_updates()
         while (scoring := chain.state.scoring) is not None:
             chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
         chain.commit()
-    assert [block.header.backstop for block in chain.blocks[-4:]] == [Backstop.NO_STEP] * 3 + [Backstop.SHORT_STEP]
+    assert [block.header.backstop for block in chain.blocks[-5:]] == [Backstop.NO_STEP] * 4 + [Backstop.SHORT_STEP]
     assert list_reasons(chain.blocks[-1]) == ["LOW_TRUST"] * 3 + ["ACCEPTED"] * 6
 
 
