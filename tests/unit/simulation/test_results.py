@@ -24,10 +24,10 @@ def read_rows(path: Path) -> list[dict[str, str]]:
 
 
 def test_files_hold_what_was_found(tmp_path: Path) -> None:
-    actual = simulate_text(ATTACKED, out=tmp_path)
+    actual = simulate_text(ATTACKED.replace("rounds: 3", "rounds: 6"), out=tmp_path)
     rounds, trainers = read_rows(tmp_path / "results.csv"), read_rows(tmp_path / "trainers.csv")
     data = json.loads((tmp_path / "results.json").read_text())
-    assert [int(row["height"]) for row in rounds] == [row["height"] for row in data["rounds"]] == [1, 2, 3]
+    assert [int(row["height"]) for row in rounds] == [row["height"] for row in data["rounds"]] == [1, 2, 3, 4, 5, 6]
     assert [int(row["virtual_ms"]) for row in rounds] == [row.virtual_ms for row in actual.results.rounds]
     rejected = sum(int(row["rejected_low_trust"]) for row in rounds)
     assert rejected == sum(int(row["rejected"]) for row in trainers) > 0
