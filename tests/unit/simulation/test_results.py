@@ -24,7 +24,8 @@ def read_rows(path: Path) -> list[dict[str, str]]:
 
 
 def test_files_hold_what_was_found(tmp_path: Path) -> None:
-    actual = simulate_text(ATTACKED.replace("rounds: 3", "rounds: 6"), out=tmp_path)
+    scenario = ATTACKED.replace("rounds: 3", "rounds: 6")
+    actual = simulate_text(scenario, out=tmp_path)
     rounds, trainers = read_rows(tmp_path / "results.csv"), read_rows(tmp_path / "trainers.csv")
     data = json.loads((tmp_path / "results.json").read_text())
     assert [int(row["height"]) for row in rounds] == [row["height"] for row in data["rounds"]] == [1, 2, 3, 4, 5, 6]
@@ -35,7 +36,7 @@ def test_files_hold_what_was_found(tmp_path: Path) -> None:
     assert [row["attack"] for row in trainers] == [""] * 4 + ["sign_flip"] * 2
     assert data["head"] == actual.results.head
     assert data["settings"]["params"]["sync"]["scheme"] == "bsp"
-    assert data["scenario"] == ATTACKED
+    assert data["scenario"] == scenario
 
 
 def test_writing_twice_gives_the_same_bytes(tmp_path: Path) -> None:
