@@ -25,7 +25,7 @@ from flobc.chain.readers import ChainReader
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, compute_progress, read_loss
 from flobc.protocol.params import ChainParams, is_trust_by_evidence
 from flobc.protocol.trust import get_agreed_sizes
 
@@ -43,6 +43,8 @@ _LAG_WITH_LOST_SHARE = 1 / 5
 """The same for a site that also loses its share. Chance rarely causes both."""
 _LONG_UPDATE = 4
 """Times the others' length of a first update. Other classes give up to 3, and inputs ten times too large 6 to 22."""
+_TRAINED_PPM = 500_000
+"""From this progress on, sites that a model fits have such short updates that any site with new data seems long."""
 _LOSS_ONE = 1 << LOSS_UNIT_BITS
 
 Finding = Literal["misfit", "misfit_and_lost_share", "long_first_update", "small_share"]
@@ -61,7 +63,7 @@ class BlockFigures:
     Attributes:
         claims: The number of examples that each trainer claimed.
         shares: Each trainer's part of the block's step. They sum to 1, and there are none without a step.
-        norms: The length of each scored update, as its header states it.
+        norms: The length of each scored update, as its header states it. There are none if the parent is trained.
         baselines: Each validator's loss of a constant answer, or of the parent's model if the task has none.
         losses: Each validator's loss of the block's model.
         metrics: Each validator's metric of it, if the block takes a step and the validator's data defines it.
@@ -81,11 +83,12 @@ def read_block_figures(block: Block) -> BlockFigures:
     body = block.body
     total = sum(item.share for item in body.decisions)
     measured = body.passes[-1].measurements if body.passes else {}
+    is_trained = 2 * sum(compute_progress(own) >= _TRAINED_PPM for own in measured.values()) > len(measured)
     return BlockFigures(
         height=block.height,
         claims={header.trainer.hex(): header.num_examples for header in body.headers},
         shares={item.trainer.hex(): item.share / total for item in body.decisions if item.share},
-        norms={body.headers[index].trainer.hex(): body.headers[index].norm for index in body.scored},
+        norms={body.headers[index].trainer.hex(): body.headers[index].norm for index in body.scored if not is_trained},
         baselines={key.hex(): read_loss(own.constant or own.parent) / _LOSS_ONE for key, own in measured.items()},
         losses={key.hex(): read_loss(own.model if total else own.parent) / _LOSS_ONE for key, own in measured.items()},
         metrics={

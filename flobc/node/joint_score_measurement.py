@@ -4,8 +4,8 @@
 briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
 
-The parent is the last round's model. So a pass costs one evaluation and one short training, however many
-trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
+The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
+many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -96,12 +96,19 @@ class References:
         settings = engine.task.default_settings if is_private else decode_train_settings(training)
         settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
         try:
-            return _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
+            direction = _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
+            if settings.optimizer == "sgd" or _has_own_loop(engine.task):
+                return direction
+            # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
+            # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
+            plain = replace(settings, optimizer="sgd", momentum=0.0, weight_decay=0.0)
+            direction += _normalize(train_briefly(engine.task, model, self._shard, plain, seed)[:trained])
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round goes on
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(trained, np.float32)
+        return _normalize(direction)
 
 
 def _normalize(change: Vector) -> Vector:

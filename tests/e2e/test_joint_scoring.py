@@ -317,8 +317,16 @@ def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_goes_on(tmp_pat
 @pytest.mark.slow
 @pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
 def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_start() -> None:
-    """JOINT-3: a validator's training of the round's model alone would continue their direction."""
+    """JOINT-3: a validator's training of the round's model alone would continue their direction for ever."""
     attack = "adaptive:direction=reverse,harm=2,cover=0,hide=1.5,weight=0.4,claim=10@0.3"
-    options = {"trainers": 10, "rounds": 3, "partition": "dirichlet:0.5", "batch_size": 100, "learning_rate": 0.1}
+    options = {"trainers": 10, "rounds": 8, "partition": "dirichlet:0.5", "batch_size": 100, "learning_rate": 0.1}
     result = flobc.run(task="fashion-mnist:small", attack=attack, seed=10, workers=1, **options)
     assert result.test_accuracy > 0.6
+
+
+@pytest.mark.slow
+def test_a_trained_model_learns_the_classes_of_a_new_site_without_a_warning() -> None:
+    """JOINT-7, AGG-W10: the loss hardly falls at the other sites, and their updates vanish."""
+    result = flobc.run(task="digits:differ=classes,trained=true", seed=1, encryption=False, workers=1)
+    assert min(row["accuracy"] for row in result.sites) > 0.85
+    assert not result.notices
