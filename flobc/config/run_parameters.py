@@ -86,8 +86,8 @@ class ResolvedSettings:
     rounds: int = _set(
         _RUN,
         10,
-        "number of blocks after which the run ends; with --data, 50 for a table and 100 for images, unless the model is "
-        "pretrained or private",
+        "number of blocks after which the run ends; with --data, 50 for a table and 100 for images and arrays, "
+        "unless the model is pretrained or private",
         minimum=1,
         node=True,
     )

@@ -108,6 +108,9 @@ IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
 }
 """The values that come with a rule if it replaces another one. A default rule comes with their declared defaults."""
 
+ADAM_LEARNING_RATE = 0.002
+"""The largest default rate if Adam or AdamW replaces a task's SGD. Each step moves every weight by about this much."""
+
 WITH_LOCAL_ADAM: Mapping[tuple[str, str], Mapping[str, Any]] = {
     # More momentum ends above FedAvg's loss.
     ("server_optimizer", "nesterov"): {"server_learning_rate": 0.769231, "server_momentum": 0.3},

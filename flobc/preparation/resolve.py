@@ -33,7 +33,7 @@ from flobc.data.partitioning import BY_SITE, parse_scheme
 from flobc.data.task_uri import validate_paths
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.preparation import privacy_defaults
-from flobc.preparation.presets import ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
+from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import ModelSpec
@@ -246,6 +246,7 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose, *, is_fin
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggested, TASK)
+    _fit_rate_to_optimizer(values, asked)
     values.apply(asked, GIVEN)
     has_end = is_final or "rounds" in asked
     if not has_end:
@@ -256,6 +257,14 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose, *, is_fin
     if values.by_name["codec"] == AUTO:
         values.sources["codec"] = _MODEL  # the genesis will hold only the result
     return values, task
+
+
+def _fit_rate_to_optimizer(values: _Values, asked: Given) -> None:
+    """Lower a task's rate for SGD if the user asks for another optimiser. Call this before ``asked`` is applied."""
+    is_replaced = values.by_name["optimizer"] == "sgd" and asked.get("optimizer", "sgd") != "sgd"
+    if is_replaced and "learning_rate" not in asked and values.sources.get("learning_rate") in (TASK, _MODEL):
+        rate = min(values.by_name["learning_rate"], ADAM_LEARNING_RATE)
+        values.apply({"learning_rate": rate}, f"follows from --optimizer {asked['optimizer']}")
 
 
 def _is_private(values: Given) -> bool:
@@ -411,6 +420,8 @@ def _continue(
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
     # An object's own training settings may have been edited. The genesis has no digest of its code to show this.
     own = {} if task is None else _list_training(task)
+    suggested = {} if task is None else _ask_task(task, stored.trainers, {})
+    own = {name: value for name, value in own.items() if suggested.get(name, value) != values.by_name[name]}
     wanted = {name: value for name, value in own.items() if stored.sources.get(name) == TASK} | asked
     steered = {name: value for name, value in asked.items() if purpose == "run" and PARAMETERS[name].is_steerable}
     for name, value in wanted.items():
@@ -447,6 +458,7 @@ def _steer(values: _Values, asked: Given, directory: Path) -> None:
             )
         return
     follows_rounds = known["schedule"] == "constant" or values.sources.get("schedule_rounds") == _ROUNDS
+    _fit_rate_to_optimizer(values, asked)
     values.apply(changed, GIVEN)
     if "schedule_rounds" in asked:
         values.sources["schedule_rounds"] = GIVEN
@@ -559,9 +571,11 @@ def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> Re
 
 def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
     """Return whether new settings, once fitted to the model, equal those of a stored run."""
-    # Other tasks may need data to describe their model, and do not know yet where it is.
-    fit = fit_to_model if stored.sources.get("learning_rate") == _MODEL else _fit_codec
-    return fit(stored, task, model) == fit(fresh, task, model)
+    if (stored.sources.get("learning_rate"), fresh.sources.get("learning_rate")) == (_MODEL, TASK):
+        # The task may need data to describe its model, and does not know yet where it is.
+        training = dataclasses.replace(fresh.training, learning_rate=stored.training.learning_rate)
+        fresh = dataclasses.replace(fresh, training=training)
+    return _fit_codec(stored, task, model) == _fit_codec(fresh, task, model)
 
 
 def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:

@@ -17,7 +17,7 @@ from flobc.studies.proposals import ProposedStudy
 from flobc.task_api.train_settings import decode_train_settings
 
 FEWEST_EXAMPLES = 256
-"""An update from few examples reveals them (`flobc docs leakage`). By default, a table's update uses 320."""
+"""An update from few examples reveals them (`flobc docs leakage`). The default training takes just as many."""
 FEWEST_VALIDATORS = 2
 """The default minimum, because a single validator decides alone."""
 

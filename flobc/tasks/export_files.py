@@ -37,10 +37,17 @@ def load_exported_tensors(path: Path, module: nn.Module) -> None:
     from torch.nn import Module  # noqa: PLC0415
 
     try:
-        # Torch's own method, because that of transformers' wrapper for timm renames the tensor with the encoding.
-        Module.load_state_dict(module, load_file(path / "model.safetensors" if path.is_dir() else path))
+        tensors = load_file(path / "model.safetensors" if path.is_dir() else path)
     except Exception as error:  # as above
         raise _build_unreadable(path, error) from error
+    try:
+        # Torch's own method, because that of transformers' wrapper for timm renames the tensor with the encoding.
+        Module.load_state_dict(module, tensors)
+    except RuntimeError as error:
+        raise DataError(
+            f"{path} has other layers than this version of FLoBC builds for its model; use the version that exported "
+            "it, or train it again."
+        ) from error
 
 
 def _build_unreadable(path: Path, error: Exception) -> DataError:

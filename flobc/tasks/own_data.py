@@ -21,6 +21,7 @@ import torch
 from torch import nn
 
 from flobc.data.loader import (
+    TABLES,
     UNBALANCED,
     DataOptions,
     LoadedData,
@@ -104,7 +105,9 @@ class DataTask(TorchTask):
         options = self._options
         if is_pretrained(options.model):  # it converges in a few rounds, and momentum overshoots
             return Suggestions({"server_optimizer": "none"})
-        return Suggestions(without_privacy=suggest_training(is_table=bool(options.label or options.schema)))
+        # Settings are chosen before any data is read, so only the name can tell.
+        is_table = bool(options.label or options.schema) or options.path.lower().endswith(TABLES)
+        return Suggestions(without_privacy=suggest_training(is_table=is_table))
 
     def model_info(self) -> ModelInfo:
         """Return the module's tensors, and a learning rate if the data needs a lower one than the default."""

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.data.partitioning import BY_SITE
+from flobc.data.site_results import RepeatedExamples
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.capabilities import Suggestions
@@ -171,6 +172,7 @@ def _load_sites(data_set: str, options: SiteOptions, source: DataSource) -> Spli
                 owners[index] = own[others]
             else:
                 parts[index] = _add_mistake(parts[index], own == mistaken, options.mistake, rng)
+    parts[2] = RepeatedExamples(parts[2].features, parts[2].labels)
     names = np.array([f"site-{site}" for site in range(options.sites)])
     train, validation, test = (names[own] for own in owners)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
