@@ -24,11 +24,11 @@ encoder = make_pipeline(SimpleImputer(add_indicator=True), StandardScaler()).fit
 features = torch.from_numpy(encoder.transform(numbers)).float()
 labels = torch.from_numpy(cells[:, -1] == "yes").long()
 
-model = nn.Sequential(nn.Linear(features.shape[1], 64), nn.ReLU(), nn.Linear(64, 32), nn.ReLU(), nn.Linear(32, 2))
-optimizer = torch.optim.Adam(model.parameters(), 0.002)
+model = nn.Sequential(nn.Linear(features.shape[1], 128), nn.ReLU(), nn.Linear(128, 2))
+optimizer = torch.optim.SGD(model.parameters(), WORK["learning_rate"])
 epochs = []
 for _ in range(round(WORK["examples"] / len(train))):
-    for rows in train[torch.randperm(len(train))].split(32):
+    for rows in train[torch.randperm(len(train))].split(WORK["batch_size"]):
         optimizer.zero_grad()
         cross_entropy(model(features[rows]), labels[rows]).backward()
         optimizer.step()

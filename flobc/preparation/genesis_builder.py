@@ -26,7 +26,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.task_api.calls import get_chain_metric
-from flobc.task_api.capabilities import DataDependentTask, has_capability
+from flobc.task_api.capabilities import DataDependentTask, LoopDeclaringTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.model_spec import build_layout, build_model_spec
 from flobc.task_api.task import Task, Vector
@@ -147,7 +147,7 @@ def build_genesis(
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
     rate = settings.training.learning_rate
     settings = fit_to_model(settings, task, spec)
-    if settings.training.learning_rate != rate:
+    if settings.training.learning_rate != rate and has_capability(task, LoopDeclaringTask) and task.has_own_loop:
         logger.warning(
             "The chain has the learning rate %g of the model's own optimizer, not the task's %g; to choose another, "
             "use --learning-rate.",

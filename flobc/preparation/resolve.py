@@ -262,7 +262,7 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose, *, is_fin
 def _fit_rate_to_optimizer(values: _Values, asked: Given) -> None:
     """Lower a task's rate for SGD if the user asks for another optimiser. Call this before ``asked`` is applied."""
     is_replaced = values.by_name["optimizer"] == "sgd" and asked.get("optimizer", "sgd") != "sgd"
-    if is_replaced and "learning_rate" not in asked and values.sources.get("learning_rate") in (TASK, _MODEL):
+    if is_replaced and "learning_rate" not in asked and values.sources.get("learning_rate") == TASK:
         rate = min(values.by_name["learning_rate"], ADAM_LEARNING_RATE)
         values.apply({"learning_rate": rate}, f"follows from --optimizer {asked['optimizer']}")
 
@@ -458,7 +458,6 @@ def _steer(values: _Values, asked: Given, directory: Path) -> None:
             )
         return
     follows_rounds = known["schedule"] == "constant" or values.sources.get("schedule_rounds") == _ROUNDS
-    _fit_rate_to_optimizer(values, asked)
     values.apply(changed, GIVEN)
     if "schedule_rounds" in asked:
         values.sources["schedule_rounds"] = GIVEN

@@ -81,8 +81,8 @@ class ModelInfo:
         tensors: The tensors, in the order in which they lie in the vector.
         embeddings: The names of trained tensors with a row for each word or id. A new chain warns that its models
             reveal which of these occur (`flobc docs leakage`).
-        learning_rate: The rate of an optimizer that is part of the model, as in Lightning. A new chain takes it
-            instead of that of the task's ``default_settings``.
+        learning_rate: The rate of an optimizer that is part of the model, as in Lightning, or one that suits this
+            model. A new chain takes it instead of that of the task's ``default_settings``.
 
     Examples:
         >>> from flobc import ModelInfo, TensorInfo

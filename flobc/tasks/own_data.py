@@ -100,6 +100,11 @@ class DataTask(TorchTask):
         """Sentences about the data that was loaded, for people."""
         return self._notes
 
+    @property
+    def has_own_loop(self) -> bool:
+        """False for all these models. To ask the module, the data would have to be loaded."""
+        return False
+
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return the settings that suit the model."""
         options = self._options

@@ -108,16 +108,16 @@ def test_a_proposal_has_the_training_of_a_run(given, wanted):
     assert proposal.rounds <= Rule().max_rounds
 
 
-def test_a_run_whose_rate_follows_from_the_model_is_recognised_and_extended():
+def test_a_run_whose_rate_follows_from_the_model_is_recognised_and_extended(caplog):
     write_numbers("elsewhere/sites")
     options = {"data_dir": Path("elsewhere").absolute(), **SMALL}
     first = run(task=get_task(TASK), rounds=1, directory="run", **options).prepared
     fresh, task = resolve(read_values({"task": TASK, "rounds": 1, **options}))
     assert is_same_run(first.settings, fresh, task, first.genesis.model)
     run(task=get_task(TASK), rounds=3, directory="run", **options)
-    for asked, rate in (({}, 0.05), ({"optimizer": "adam"}, 0.002)):
-        training = resolve({"rounds": 6, **asked}, directory=Path("run")).settings.training
-        assert (training.learning_rate, training.schedule_rounds) == (rate, 6)
+    training = resolve({"rounds": 6}, directory=Path("run")).settings.training
+    assert (training.learning_rate, training.schedule_rounds) == (0.05, 6)
+    assert "own optimizer" not in caplog.text
 
 
 def test_invalid_an_export_with_other_layers(monkeypatch, capsys):

@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 
-RUN = "run --data sites --label ill --validators 1 --workers 1 --model linear --learning-rate 0.05"
+RUN = "run --data sites --label ill --validators 1 --workers 1 --model linear --steps 10"
 
 
 @pytest.fixture(autouse=True)

@@ -26,7 +26,7 @@ def follow(sites, kafka_address):
         command = written.replace("localhost:9092", kafka_address).replace(" ID", f" {federation}")
         command = re.sub(r"localhost:7(\d)00", lambda match: f"localhost:{first + 2 * int(match[1]) - 2}", command)
         if re.match("flobc study propose (?!failure)", command):  # only the first model's quality is tested
-            command += f" --rounds {FEWER_ROUNDS}"
+            command = command.replace(" --rounds 10", "") + f" --rounds {FEWER_ROUNDS}"
         if started := re.fullmatch(r"(flobc site run (\w+) .*) 2>\S+ &", command):
             sites.start(started[2], started[1])
             continue
