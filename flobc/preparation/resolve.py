@@ -561,11 +561,16 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainPar
 
 def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen."""
+    return _fit_codec(fit_rate(settings, task), task, model)
+
+
+def fit_rate(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
+    """Return the settings with the model's learning rate, if it has one and the user chose none."""
     if settings.sources.get("learning_rate") == TASK and (rate := task.model_info().learning_rate):
         training = dataclasses.replace(settings.training, learning_rate=rate)
         sources = {**settings.sources, "learning_rate": _MODEL}
         settings = dataclasses.replace(settings, training=training, sources=sources)
-    return _fit_codec(settings, task, model)
+    return settings
 
 
 def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:

@@ -141,6 +141,7 @@ def run_chain(
     observer = observer or Observer()
     observer.on_data(list_data_notes(settings, task, shards))
     prepared = prepare_run(settings, task, shards, root)
+    settings = fit_rate(settings, task)  # so that a resumed run shows and compares the rate in force
     workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)

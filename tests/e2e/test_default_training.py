@@ -51,7 +51,6 @@ def test_the_classes_that_only_one_site_has_are_learnt():
     features, labels = load_digits(return_X_y=True)
     write_sites(features, labels, np.where(labels >= 8, 3, np.random.default_rng(7).integers(0, 3, len(labels))))
     result = run(task=TASK, validator_partition="sites", **SITES)
-    print([row["accuracy"] for row in result.sites])
     assert min(row["accuracy"] for row in result.sites) > 0.85  # with a local Adam, the last site had 0
 
 
@@ -71,7 +70,6 @@ def test_the_preset_exact_reaches_the_pooled_coefficients():
     pooled = LogisticRegression(C=1e12, fit_intercept=False, solver="newton-cholesky", tol=1e-10)
     variances = pooled.fit(inputs, train.labels).predict_proba(inputs).prod(1)
     errors = np.sqrt(np.diag(np.linalg.inv(inputs.T * variances @ inputs)))
-    print(np.abs(second - first - pooled.coef_[0]) / errors)
     assert np.max(np.abs(second - first - pooled.coef_[0]) / errors) < 0.1
 
 
