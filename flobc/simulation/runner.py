@@ -42,7 +42,7 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.device import set_device
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
-from flobc.preparation.resolve import describe_settings, end_at
+from flobc.preparation.resolve import describe_settings, end_at, fit_rate
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
