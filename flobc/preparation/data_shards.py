@@ -24,6 +24,7 @@ from flobc.data.partitioning import (
     read_labels,
 )
 from flobc.data.party_files import find_nonfinite_value
+from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import UsageError
 from flobc.node.seeds import derive_seed
 from flobc.task_api.capabilities import NotingTask, PartitionedTask, has_capability
@@ -135,6 +136,10 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards) -> l
     are_sites = settings.validator_partition in (BY_SITE, "groups")
     if are_sites and (note := describe_site_scores(settings.params, settings.validators)):
         notes.append(note)
+    kind, _, options = settings.task.partition(":")
+    is_linear = kind == PREFIX and parse_data_name(options).model == "linear"
+    if is_linear and settings.preset != "exact" and not settings.params.privacy.noise:
+        notes.append("for the coefficients of a fit on the pooled data, use --preset exact (`flobc docs data`)")
     return notes
 
 

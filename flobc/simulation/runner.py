@@ -145,12 +145,13 @@ def run_chain(
     workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
-    is_serial = _needs_processes(task, shards)
     sites = list_sites(prepared, shards)
     with (
         open_stores(root, settings, prepared, sites=sites) as stores,
         tracking(trackers, prepared) as results,
-        open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
+        open_processes(
+            settings, task, workers if _needs_processes(task, shards) else 1, is_named=is_named
+        ) as computing,
     ):
         if root is not None:
             record_data(root, task, shards.splits)

@@ -74,6 +74,7 @@ def test_a_site_that_is_better_alone_shows_in_the_summary_and_the_report(flobc):
 
 def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, capsys):
     summary, shown = flobc(f"{RUN.replace(' --validators 1', '')} --rounds 6 --dir run")
+    assert "use --preset exact" in shown
     (notice,) = summary["notices"]
     assert "warning: The model does not fit the data of west.csv" in shown
     assert flobc("status run")[0]["notices"] == [notice]
