@@ -141,17 +141,15 @@ def run_chain(
     observer = observer or Observer()
     observer.on_data(list_data_notes(settings, task, shards))
     prepared = prepare_run(settings, task, shards, root)
-    settings = fit_rate(settings, task)  # so that a resumed run shows and compares the rate in force
     workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
+    is_serial = _needs_processes(task, shards)
     sites = list_sites(prepared, shards)
     with (
         open_stores(root, settings, prepared, sites=sites) as stores,
         tracking(trackers, prepared) as results,
-        open_processes(
-            settings, task, workers if _needs_processes(task, shards) else 1, is_named=is_named
-        ) as computing,
+        open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
         if root is not None:
             record_data(root, task, shards.splits)
@@ -161,7 +159,7 @@ def run_chain(
         with closing(simulation):
             simulation.run(settings.rounds)
         if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
-            save_settings(root, end_at(settings, simulation.state.height))
+            save_settings(root, end_at(fit_rate(settings, task), simulation.state.height))
         results["head"] = simulation.state.head_digest.hex()
         blocks = map(stores.blocks.get, range(1, simulation.state.height + 1))
         return RunResult(
@@ -296,6 +294,7 @@ def open_stores(
         stores = dataclasses.replace(build_memory_stores(prepared.genesis, keeps_payloads=keeps), noise_key=noise_key)
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
+    settings = fit_rate(settings, prepared.task)  # so that a resumed run shows and compares the rate in force
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
         if scenario is not None or not is_run_directory(root):
