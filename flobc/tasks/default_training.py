@@ -15,8 +15,8 @@ HIDDEN = (128,)
 """One wide layer learns a small site's classes before it learns noise by heart. Two narrow ones did not."""
 
 # An update has 256 examples, the fewest that a site's policy accepts by default. The limit for a gradient only prevents
-# divergence: with 1, it also shortened the steps of the site that had most to teach.
-SETTINGS = TrainSettings(learning_rate=0.2, batch_size=64, epochs=None, steps=4, clip_norm=5.0)
+# divergence: with 10, it also hid inputs in another unit from the table of sites.
+SETTINGS = TrainSettings(learning_rate=0.2, batch_size=64, epochs=None, steps=4, clip_norm=20.0)
 IMAGE_LEARNING_RATE = 0.1
 """Convolutions have a steeper loss, because all pixels share their weights."""
 NUMBER_LEARNING_RATE = 0.05

@@ -208,6 +208,7 @@ class CoreState:
     grants: dict[Key, GrantEntry] = dataclasses.field(default_factory=dict)
     recent_losses: dict[Key, tuple[U32, ...]] = dataclasses.field(default_factory=dict)
     backoff: U8 = 0
+    progress: U32 = 0  # the lower median of the last scored round, in 1e-6 (JOINT-7)
     absent: tuple[Key, ...] = ()
     previous_model: Digest | None = None
     approvals: dict[Key, ApprovalEntry] = dataclasses.field(default_factory=dict)

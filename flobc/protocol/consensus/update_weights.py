@@ -55,8 +55,9 @@ def _find_usual_norm(state: ChainState, body: Body) -> int:
     last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
     known = {key: norm for key, norm in last.items() if norm is not None} | scored
     # Updates vanish once the model fits their trainers' data. The bound must not, or the last site is never learnt.
-    established = select_established(state, set(known))
-    return compute_lower_median([max(known[key], state.core.trainers[key].first_norm) for key in established])
+    # Attackers could use this room to overshoot, so it is granted only with progress, like a lone update's budget.
+    least = {key: state.core.trainers[key].first_norm * state.core.progress**2 // PPM**2 for key in known}
+    return compute_lower_median([max(known[key], least[key]) for key in select_established(state, set(known))])
 
 
 def clip(state: ChainState, body: Body) -> Body:

@@ -262,15 +262,17 @@ def test_trainers_that_miss_a_round_count_for_the_median_norm():
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 6
 
 
-def test_the_bound_on_lengths_does_not_fall_below_that_of_the_first_updates():
+@pytest.mark.parametrize(("parent", "last"), [(0.0, 4), (CONSTANT / 2, 16), (CONSTANT, 400)])
+def test_the_bound_on_lengths_keeps_that_of_the_first_updates_as_far_as_the_model_fits(parent, last):
     """AGG-W10: the model comes to fit two of three sites. In between, the bound follows their longer updates."""
     chain = Chain(trainers=3, params=build_joint_params(norm_factor_ppm=2 * PPM))
     clips = []
     for usual in (1_000, 2_000, 10, 10):
         chain.fix_updates(*(chain.update(at, norm=usual if at else 8_000) for at in range(3)))
-        finish(chain)
+        chain.assess(parent=parent, model=parent, constant=CONSTANT)
+        chain.commit()
         clips.append(get_decision(chain, 0).clip)
-    assert clips == [FACTOR_ONE // divisor for divisor in (4, 2, 4, 4)]
+    assert clips == [FACTOR_ONE // divisor for divisor in (4, 2, last, last)]
 
 
 def test_a_harmful_trainer_loses_weight_in_the_next_round_and_all_of_it_in_the_third():
