@@ -308,7 +308,7 @@ def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_goes_on(tmp_pat
         "        return (delta * [-3, 1, 1, 1, 1, 1, 1, 1, 1]).astype(delta.dtype)\n"
     )
     attack = f"{tmp_path / 'steep.py'}:Uphill@0.34"
-    result = flobc.run(task=SteepInOneCoordinate(), trainers=6, rounds=8, attack=attack, workers=1)
+    result = flobc.run(task=SteepInOneCoordinate(), trainers=6, rounds=12, attack=attack, workers=1)
     attackers = list_trainers(4, 5)
     assert all((item.score < 0) == (item.trainer in attackers) for item in result.blocks[0].body.decisions)
     assert result.history[-1]["loss"] < result.history[0]["loss"]

@@ -89,7 +89,7 @@ def test_a_repeated_test_example_is_counted_once():
 @pytest.mark.slow
 @pytest.mark.parametrize(("mistake", "found"), [("none", None), ("units", True)])
 def test_an_experiment_measures_who_stands_out(mistake, found):
-    """Clipped gradients would hide the other unit."""
+    """A lower default limit for gradients would hide the other unit."""
     record = measure(f"run: {{task: 'digits:mistake={mistake}', rounds: 3}}", None, None, None)
     assert (record["warned"], record["mistake_found"], record["healthy_named"]) == (bool(found), found, False)
 
