@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from flobc.data.disclosure import FEWEST_PERSONS
-from flobc.data.loader import count_examples
 from flobc.errors import UsageError
 from flobc.site.overview import Overview
 
@@ -31,8 +30,10 @@ def round_size(count: int) -> int:
 def measure_size(path: Path) -> int:
     """Return the rounded number of examples at a path, or 0 if they are too few or cannot be counted from here."""
     try:
+        from flobc.data.loader import count_examples  # noqa: PLC0415 - a site can do without the extra data
+
         return round_size(count_examples(path))
-    except (UsageError, OSError):  # a volume of a cluster, or a format that only a study's code reads
+    except (UsageError, OSError, ImportError):  # a volume of a cluster, or a format that only a study's code reads
         return 0
 
 
