@@ -48,6 +48,14 @@ parts:
     charts: &charts
       - {kind: heat_map, title: Overall, measure: final_accuracy, x: training, y: situation}
       - {kind: heat_map, title: Worst site, measure: worst_site_accuracy, x: training, y: situation}
+  - name: marked
+    title: The table, if the unusual site is known to differ
+    axes:
+      - name: situation
+        points:
+          - {name: other-inputs, simulation: {run: {task: "digits:differ=inputs", known_to_differ: site-3}}}
+          - {name: trained-model, simulation: {run: {task: "digits:differ=classes,trained=true", known_to_differ: site-3}}}
+    measures: *measures
   - name: mistakes
     title: A mistake at the last of 3, 4 or 5 sites, and what the others reach
     axes:

@@ -149,8 +149,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     elif not has_risen(state.params.scoring, done.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
     final = replace(scoring, body=body, current=done)
-    progress = compute_lower_median([compute_progress(own) for own in done.measurements.values()])
-    return replace(state, core=replace(state.core, recent_losses=recent, progress=progress), scoring=final), True
+    return replace(state, core=replace(state.core, recent_losses=recent), scoring=final), True
 
 
 def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:

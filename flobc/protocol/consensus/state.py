@@ -171,7 +171,6 @@ class CoreState:
 
     - ``recent_losses``: each validator's losses of the last parents, oldest first, as bits of binary32 (JOINT-8).
     - ``backoff``: how far the next step is shortened (JOINT-9).
-    - ``progress``: the lower median of the validators' progress in the last scored round, in 1e-6 (AGG-W10).
     - ``absent``: the validators for which no pass waits (JOINT-5).
     - ``previous_model``: the model from which the last closed round started (JOINT-3).
 
@@ -209,7 +208,6 @@ class CoreState:
     grants: dict[Key, GrantEntry] = dataclasses.field(default_factory=dict)
     recent_losses: dict[Key, tuple[U32, ...]] = dataclasses.field(default_factory=dict)
     backoff: U8 = 0
-    progress: U32 = 0
     absent: tuple[Key, ...] = ()
     previous_model: Digest | None = None
     approvals: dict[Key, ApprovalEntry] = dataclasses.field(default_factory=dict)

@@ -13,7 +13,7 @@ from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
 from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
+from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams, set_known_to_differ
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, Publish, RunTimer
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
@@ -262,15 +262,15 @@ def test_trainers_that_miss_a_round_count_for_the_median_norm():
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 6
 
 
-@pytest.mark.parametrize(("parent", "last"), [(0.0, 4), (CONSTANT / 2, 16), (CONSTANT, 400)])
-def test_the_bound_on_lengths_keeps_that_of_the_first_updates_as_far_as_the_model_fits(parent, last):
+@pytest.mark.parametrize(("marked", "last"), [(0, 4), (1, 16)])
+def test_the_bound_on_lengths_keeps_a_part_of_the_first_one_and_all_for_a_site_known_to_differ(marked, last):
     """AGG-W10: the model comes to fit two of three sites. In between, the bound follows their longer updates."""
-    chain = Chain(trainers=3, params=build_joint_params(norm_factor_ppm=2 * PPM))
+    key = Chain(trainers=3).trainers[marked].public_key
+    chain = Chain(trainers=3, params=set_known_to_differ(build_joint_params(norm_factor_ppm=2 * PPM), [key]))
     clips = []
     for usual in (1_000, 2_000, 10, 10):
         chain.fix_updates(*(chain.update(at, norm=usual if at else 8_000) for at in range(3)))
-        chain.assess(parent=parent, model=parent, constant=CONSTANT)
-        chain.commit()
+        finish(chain)
         clips.append(get_decision(chain, 0).clip)
     assert clips == [FACTOR_ONE // divisor for divisor in (4, 2, last, last)]
 
