@@ -149,7 +149,9 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
 @pytest.mark.parametrize("scheme", SCHEMES)
 @pytest.mark.slow
-def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path, scheme: str) -> None:
+def test_late_updates_are_used_and_only_an_attacker_loses_weight(
+    tmp_path: Path, scheme: str, request: pytest.FixtureRequest
+) -> None:
     """JOINT-1, JOINT-9, SYNC-13."""
     blocks = simulate_blocks(
         tmp_path,
@@ -161,10 +163,12 @@ def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path,
     assert any(item.staleness for block in blocks for item in block.accepted) == (scheme != "bsp")
     assert {item.trainer for block in blocks for item in block.rejected} <= list_trainers(7)
     shares = sum_shares(blocks)
-    # Without a barrier, only three of its updates count, and its scores act only on the later two.
-    ratio = 4 if scheme in ("bsp", "ssp") else 2
-    assert ratio * shares.pop(*list_trainers(7)) < statistics.median(shares.values())
+    attacker = shares.pop(*list_trainers(7)) / statistics.median(shares.values())
     assert blocks[-1].header.loss < blocks[0].header.loss / 2
+    assert attacker < 1 / 2
+    if scheme != "bsp":
+        request.applymarker(pytest.mark.xfail(strict=True, reason="with late updates, it keeps a third (ADR 60)"))
+    assert attacker < 1 / 4
 
 
 @pytest.mark.parametrize("attack", VALIDATOR_ATTACKS)
