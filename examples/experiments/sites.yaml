@@ -4,7 +4,7 @@ question: >
   Two to eight honest sites run a study without code, with the default training and rules. How close do they come to
   training on their pooled data, overall and at the worst site? What do FedAvg and each site alone reach?
 seeds: 3
-first_seed: 101  # lower ones are for tuning
+first_seed: 201  # lower ones are for tuning
 notes:
   - >
     The table is scikit-learn's digits, with 1,006 training rows. The images are 6,000 of Fashion-MNIST at 14x14 pixels.
@@ -56,6 +56,8 @@ parts:
           - {name: other-inputs, simulation: {run: {task: "digits:differ=inputs", known_to_differ: site-3}}}
           - {name: trained-model, simulation: {run: {task: "digits:differ=classes,trained=true", known_to_differ: site-3}}}
     measures: *measures
+    charts:
+      - {kind: bars, title: Worst site, measure: worst_site_accuracy, x: situation}
   - name: mistakes
     title: A mistake at the last of 3, 4 or 5 sites, and what the others reach
     axes:

@@ -48,7 +48,7 @@ def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: 
     genesis = build_genesis()
     name, _ = get_topic_names(genesis)
     settings = KafkaSettings(cluster.address)
-    ensure_topic(settings, name, 1, None)
+    keep_trying(lambda: ensure_topic(settings, name, 1, None))
     wait_for_doctor(settings, name, "ok", "3, all in sync; a write needs 2")
     said = {result.check: result for result in check_kafka(cluster.address, genesis)}
     assert "1.0 MB/s" in said["Kafka's socket buffers"].message, "Kafka's default buffers are 100 KiB"
@@ -69,7 +69,7 @@ def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: 
 def test_a_record_is_not_acknowledged_before_it_has_its_copies(cluster: KafkaCluster) -> None:
     name = "all-copies"
     settings = KafkaSettings(cluster.address)
-    ensure_topic(settings, name, 1, None)
+    keep_trying(lambda: ensure_topic(settings, name, 1, None))
     wait_for_doctor(settings, name, "ok", "all in sync")
     with closing(KafkaAdminClient(bootstrap_servers=cluster.address.split(","))) as admin:
         leader = admin.describe_topics([name])[0]["partitions"][0]["leader_id"]
