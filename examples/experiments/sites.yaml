@@ -57,7 +57,7 @@ parts:
           - {name: trained-model, simulation: {run: {task: "digits:differ=classes,trained=true", known_to_differ: site-3}}}
     measures: *measures
     charts:
-      - {kind: bars, title: Worst site, measure: worst_site_accuracy, x: situation}
+      - {kind: points, title: Worst site, measure: worst_site_accuracy, x: situation}
   - name: mistakes
     title: A mistake at the last of 3, 4 or 5 sites, and what the others reach
     axes:
