@@ -23,7 +23,7 @@ import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.host.process_pool import WorkerDied
-from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
+from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.round_results import get_inputs
 from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Backstop
@@ -126,12 +126,15 @@ def _has_own_loop(task: Task) -> bool:
 
 
 def assess(
-    engine: LearningEngine, duty: Assess, references: References, evaluate: Callable[[bytes, Vector], Evaluation]
+    engine: LearningEngine,
+    duty: Assess,
+    references: References,
+    evaluate: Callable[[bytes, Vector], tuple[Evaluation, float]],
 ) -> Measurement:
     """Return what a pass asks of one validator.
 
-    ``evaluate`` returns the result of a model, given with its digest, on the validator's shard. It may remember
-    results, because the round's model is the next round's parent.
+    ``evaluate`` returns the result and the chain's metric of a model, given with its digest, on the validator's shard.
+    It may remember results, because the round's model is the next round's parent.
 
     **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
     """
@@ -139,10 +142,10 @@ def assess(
     parent = engine.get_model(duty.parent.model)
     restart = scoring.current.backstop is not Backstop.NONE
     built = engine.build_round(scoring.params, get_inputs(scoring.body), duty.parent, restart=restart)
-    parent_loss = evaluate(duty.parent.model, parent).loss
+    parent_loss = evaluate(duty.parent.model, parent)[0].loss
     # Not last, because a Flower server may store the last model that it evaluates.
     constant_loss = references.get_constant_loss(parent, parent_loss)
-    model_loss = evaluate(built.result.model, built.model).loss
+    evaluation, metric = evaluate(built.result.model, built.model)
 
     # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
     # they can reverse the first step of a network, and training then continues in their direction.
@@ -159,10 +162,11 @@ def assess(
             novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
     return Measurement(
         encode_loss(parent_loss),
-        encode_loss(model_loss),
+        encode_loss(evaluation.loss),
         tuple(map(_encode, scores)),
         tuple(map(_encode, novelties)),
         encode_loss(constant_loss),
+        encode_metric(metric),
     )
 
 

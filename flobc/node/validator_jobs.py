@@ -7,7 +7,6 @@ import math
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Protocol
 
 from flobc.errors import NotFoundError, UsageError
@@ -111,15 +110,7 @@ class LocalScorer:
 
     def assess(self, duty: Assess) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3)."""
-        metrics = []
-
-        def evaluate(digest: bytes, model: Vector) -> Evaluation:
-            evaluation, metric = self._evaluate_model(digest, model)
-            metrics.append(metric)
-            return evaluation
-
-        measurement = assess(self._engine, duty, self._references, evaluate)
-        return replace(measurement, metric=encode_metric(metrics[-1]))  # the model is evaluated after its parent
+        return assess(self._engine, duty, self._references, self._evaluate_model)
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""
