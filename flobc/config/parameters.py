@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Any
 
 from flobc.config import value_types
-from flobc.config.run_parameters import Purpose, ResolvedSettings
+from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import ValueType, accept_plain
 from flobc.errors import UsageError
 from flobc.protocol.parameter_fields import Condition, Declaration, get_type
@@ -104,6 +104,10 @@ class Parameter:
         """Return the arguments that this parameter's value ``rule`` takes, by their short names."""
         arguments = (item for item in PARAMETERS.values() if item.owner == self.name)
         return {item.name.partition(".")[2]: item for item in arguments if rule in item.declared.read_if[0].values}
+
+    def explain_refusal(self, purpose: Purpose) -> str | None:
+        """Return why the parameter does not serve this purpose, or None if it does."""
+        return self.declared.refused.get("system" if purpose in WITH_SERVICES else purpose)
 
     def explain_unread(self, values: Given) -> str | None:
         """Return why nothing reads this parameter, or None if it is read. ``values`` are those of all parameters."""
@@ -251,7 +255,7 @@ OPTIONS: Mapping[str, Parameter] = {name: item for name, item in PARAMETERS.item
 
 def list_options(purpose: Purpose) -> list[Parameter]:
     """Return the parameters that users can set for a purpose."""
-    return [item for item in OPTIONS.values() if purpose not in item.declared.refused]
+    return [item for item in OPTIONS.values() if not item.explain_refusal(purpose)]
 
 
 def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:

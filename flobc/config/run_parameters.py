@@ -15,8 +15,12 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.task_api.train_settings import TrainSettings
 
-Purpose = Literal["run", "simulation", "system"]
-"""What settings are for: all nodes in one process, the same with a simulated network, or separate services."""
+Purpose = Literal["run", "simulation", "system", "study"]
+"""What settings are for: all nodes in one process, the same with a simulated network, or separate services.
+
+A study is a system that ends for good after its rounds. Other systems run for ever, or can be extended.
+"""
+WITH_SERVICES: tuple[Purpose, ...] = ("system", "study")
 Clock = Literal["virtual", "wall"]
 Device = Literal["auto", "cpu", "cuda"]
 TaskNoise = Literal["secret", "seeded"]

@@ -27,7 +27,7 @@ from flobc.chain.run_directory import is_run_directory, load_genesis, load_heigh
 from flobc.chain.seeded_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
-from flobc.config.run_parameters import Purpose, ResolvedSettings
+from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.data.partitioning import BY_SITE, parse_scheme
 from flobc.data.task_uri import validate_paths
@@ -83,8 +83,6 @@ def resolve(
     directory: Path | None = None,
     purpose: Purpose = "run",
     in_force: Configuration | None = None,
-    *,
-    is_study: bool = False,
 ) -> Resolution:
     """Return the settings for a request, and its task. This loads no data and writes nothing.
 
@@ -94,7 +92,6 @@ def resolve(
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
         in_force: The stored chain's validators and params, if a plan may have replaced those of its genesis.
-        is_study: Whether the system ends for good after its ``rounds``. Others run for ever, or can be extended.
 
     **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
     DataError if the stored chain is damaged.
@@ -105,7 +102,7 @@ def resolve(
         (True, 'follows from --dp-epsilon')
     """
     asked = _read_request(given, purpose) | ({} if task is None else {"task": task.name})
-    if purpose == "system":
+    if purpose in WITH_SERVICES:
         validate_paths(asked.get("task", ""))  # now, because its nodes would refuse to start
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)
@@ -118,12 +115,10 @@ def resolve(
         if task is None:
             validate_same_code(stored.task, genesis.code)
             task = _load_task(stored.task)
-        _ask_task(task, stored.trainers, asked)
+            _ask_task(task, stored.trainers, asked)  # only now, because its code must be checked first
     else:
         stored = ResolvedSettings()
-        values, task = _begin(asked, task, purpose, is_final=purpose != "system" or is_study)
-        if is_study:
-            privacy_defaults.validate_budget(values.by_name)
+        values, task = _begin(asked, task, purpose)
     return Resolution(_finish(stored, values, asked, purpose), task)
 
 
@@ -145,7 +140,7 @@ def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
     """Return the user's values as a chain holds them. **Raises** ParameterError if one does not serve the purpose."""
     asked = _expand(given)
     for name in asked:
-        if reason := PARAMETERS[name].declared.refused.get(purpose):
+        if reason := PARAMETERS[name].explain_refusal(purpose):
             raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
     return asked
 
@@ -153,12 +148,16 @@ def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
 def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
     """Return the values as settings. **Raises** ParameterError if one has no effect, or the budget is too small."""
     _require_read(values, asked)
-    if purpose != "system" or "rounds" in asked:  # otherwise services train until their budget is spent
+    if _has_end(purpose, asked):  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
         settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
     return settings
+
+
+def _has_end(purpose: Purpose, asked: Given) -> bool:
+    return purpose != "system" or "rounds" in asked
 
 
 def _expand(given: Given) -> dict[str, Any]:
@@ -228,35 +227,39 @@ def _load_task(name: str) -> Task:
         raise ParameterError("task", str(error)) from error
 
 
-def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose, *, is_final: bool) -> tuple[_Values, Task]:
-    """Return the values of a new chain, and its task. ``is_final``: no plain restart trains beyond ``rounds``."""
+def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
+    """Return the values of a new chain, and its task."""
     values = _Values(ResolvedSettings())
     known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
     if task is None and _is_private(known) and "task" in asked:
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
     task = _load_task(asked.get("task", known["task"])) if task is None else task
-    suggested = _ask_task(task, known["trainers"], asked)
+    suggested = _ask_task(task, known["trainers"], asked, is_private=_is_private(asked))
     preset = asked.get("preset") or suggested.get("preset", DEFAULT)
-    if preset not in ADAPTABLE:  # it keeps its own rules, but must not take privacy away
-        kept = (name for name in suggested if name.startswith("dp_") or not PARAMETERS[name].is_of_chain)
-        own = _read_preset(preset).keys() & {"rounds", "schedule"}
-        suggested = {name: suggested[name] for name in kept if name not in own}
-    if not is_final:  # it would go on with a rate near 0
-        suggested = {name: value for name, value in suggested.items() if name != "schedule"}
+    reserved = _list_reserved(preset, purpose)
+    suggested = {name: value for name, value in suggested.items() if name not in reserved}
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggested, TASK)
     _fit_rate_to_optimizer(values, asked)
     values.apply(asked, GIVEN)
-    has_end = is_final or "rounds" in asked
-    if not has_end:
+    if not _has_end(purpose, asked):
         _require_no_end({name: suggested[name] for name in suggested if name.startswith("dp_")} | asked)
-    for derived, source in _derive(values.by_name, asked, purpose, has_end=has_end):
+    for derived, source in _derive(values.by_name, asked, purpose):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
     _validate_combination(values.by_name, asked, purpose)
     if values.by_name["codec"] == AUTO:
         values.sources["codec"] = _MODEL  # the genesis will hold only the result
     return values, task
+
+
+def _list_reserved(preset: str, purpose: Purpose) -> set[str]:
+    """Return the parameters for which a task's suggestion does not count."""
+    reserved = {"schedule"} if purpose == "system" else set()  # it would continue with a rate near 0
+    if preset not in ADAPTABLE:  # it keeps its own rules and length, but must not take privacy away
+        reserved |= {name for name, item in PARAMETERS.items() if item.is_of_chain and not name.startswith("dp_")}
+        reserved |= _read_preset(preset).keys() & {"rounds", "schedule"}
+    return reserved
 
 
 def _fit_rate_to_optimizer(values: _Values, asked: Given) -> None:
@@ -275,7 +278,7 @@ def _list_training(task: Task) -> dict[str, Any]:
     return {name: getattr(task.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING}
 
 
-def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
+def _ask_task(task: Task, trainers: int, asked: Given, *, is_private: bool = False) -> Given:
     """Return the task's suggestions. **Raises** ParameterError if the task ignores a value of the user."""
     validate_capabilities(task)
     suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
@@ -291,9 +294,7 @@ def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
             flag = PARAMETERS[name].flag
             raise ParameterError(name, f"{flag} has no effect on {task.name}, because {unread[name]}; leave it out.")
     try:
-        return _expand(
-            read_values({**suggestions.values, **({} if _is_private(asked) else suggestions.without_privacy)})
-        )
+        return _expand(read_values({**suggestions.values, **({} if is_private else suggestions.without_privacy)}))
     except UsageError as error:
         raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
 
@@ -310,14 +311,14 @@ def _require_no_end(asked: Given) -> None:
         raise ParameterError("schedule", f"--schedule {asked['schedule']} needs --schedule-rounds or --rounds.")
 
 
-def _derive(values: Given, asked: Given, purpose: Purpose, *, has_end: bool) -> Iterator[tuple[Given, str]]:
+def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Given, str]]:
     """Yield the values that follow from others, each time with what they follow from."""
     yield {"data_dir": get_data_directory()}, "the environment"
     if values["trainers"] > values["max_trainers"]:
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if values["validator_partition"] == BY_SITE:
         yield {"validators": values["trainers"]}, f"--validator-partition {BY_SITE}"
-    if purpose != "system" and _has_site_sizes(values):
+    if purpose not in WITH_SERVICES and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
     if values["schedule"] != "constant" and ("schedule" in asked or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
@@ -328,7 +329,7 @@ def _derive(values: Given, asked: Given, purpose: Purpose, *, has_end: bool) -> 
                 yield read_values(defaults), f"--optimizer {values['optimizer']}"
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
-        yield privacy_defaults.derive_training(values, asked, has_end=has_end), "differential privacy"
+        yield privacy_defaults.derive_training(values, asked, has_end=_has_end(purpose, asked)), "differential privacy"
 
 
 def _has_site_sizes(values: Given) -> bool:
@@ -383,7 +384,7 @@ def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
     """Check that ``sizes`` gives one size to each trainer. **Raises** ParameterError."""
     if sizes == NO_SIZES:
         return
-    if sizes == SHARD_SIZES and purpose == "system":
+    if sizes == SHARD_SIZES and purpose in WITH_SERVICES:
         raise ParameterError(
             "sizes", "Only its trainer knows a service's shard; give --sizes a number for each trainer."
         )
@@ -420,7 +421,7 @@ def _continue(
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
     # An object's own training settings may have been edited. The genesis has no digest of its code to show this.
     own = {} if task is None else _list_training(task)
-    suggested = {} if task is None else _ask_task(task, stored.trainers, {})
+    suggested = {} if task is None else _ask_task(task, stored.trainers, asked)
     own = {name: value for name, value in own.items() if suggested.get(name, value) != values.by_name[name]}
     wanted = {name: value for name, value in own.items() if stored.sources.get(name) == TASK} | asked
     steered = {name: value for name, value in asked.items() if purpose == "run" and PARAMETERS[name].is_steerable}
@@ -599,7 +600,7 @@ def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> l
     return [
         {"parameter": name, "value": item.show(values[name]), "source": settings.sources.get(name, DEFAULT)}
         for name, item in PARAMETERS.items()
-        if purpose not in item.declared.refused and values[name] is not None and not item.explain_unread(values)
+        if not item.explain_refusal(purpose) and values[name] is not None and not item.explain_unread(values)
     ]
 
 

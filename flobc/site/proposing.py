@@ -74,7 +74,7 @@ def build_proposal(
             "sync": "bsp",
             "min_updates": min_sites,
         }
-        settings, loaded = resolve({**given, **fixed}, purpose="system", is_study=True)
+        settings, loaded = resolve({**given, **fixed}, purpose="study")
         genesis, _ = build_genesis(settings, loaded, (), ())
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(name)

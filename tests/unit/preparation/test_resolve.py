@@ -471,3 +471,9 @@ def test_invalid_resume_with_fewer_rounds_and_a_budget_that_is_already_exceeded(
 def test_invalid_object_in_place_of_a_text(request_: Request, words: str) -> None:
     with pytest.raises(UsageError, match=words):
         RunSettings(**request_)
+
+
+@pytest.mark.parametrize("given", [{"workers": 2}, {"sizes": "shards"}])
+def test_invalid_study_with_a_value_that_services_cannot_use(given: dict[str, Any]) -> None:
+    with pytest.raises(UsageError, match="service"):
+        resolve({"task": "synthetic", **given}, purpose="study")
