@@ -104,8 +104,9 @@ class SiteRow:
     Attributes:
         site: Its name.
         trainer: Its trainer's key in hexadecimal.
-        size: Its number of training examples: the agreed one, or else its newest claim.
+        size: Its number of examples: the agreed one, or else its newest claim.
         is_size_agreed: Whether the members agreed on this size.
+        claimed_size: The number of training examples that its newest update states.
         share: Its mean part of the steps, from 0 to 1. A round without its update counts as 0.
         size_share: Its part of all sizes, from 0 to 1.
         validation_loss: Its own validator's loss of the newest model.
@@ -118,6 +119,7 @@ class SiteRow:
     trainer: str
     size: int | None
     is_size_agreed: bool
+    claimed_size: int | None
     share: float | None
     size_share: float | None
     validation_loss: float | None
@@ -177,7 +179,7 @@ def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> s
 def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple[list[str], list[list[str]]]:
     """Return the titles and rows of one table for people, with a run's test results. Empty columns are left out.
 
-    >>> row = SiteRow("west", "ab", 500, True, 0.2, 0.25, None, None, False, None)
+    >>> row = SiteRow("west", "ab", 500, True, 300, 0.2, 0.25, None, None, False, None)
     >>> list_cells(SiteTable(1, 10, (row,), "accuracy", can_mark=True))
     (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
     """
@@ -265,6 +267,7 @@ class SiteTotals:
                 trainer=site.trainer.hex(),
                 size=size,
                 is_size_agreed=site.trainer in agreed,
+                claimed_size=self._claims.get(site.trainer.hex()),
                 share=share,
                 size_share=size_share,
                 validation_loss=None if site.validator is None else self._losses.get(site.validator.hex()),

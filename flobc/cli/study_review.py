@@ -111,7 +111,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     yield "privacy", _show_privacy(review)
     yield from _show_readers(review)
     yield from (("caution", sentence) for sentence in _list_cautions(review))
-    yield from (("caution", sentence) for sentence in compare_with_claims(proposal.sizes, view.claims))
+    yield from (("caution", sentence) for sentence in compare_with_claims(view.site_table))
     if note := describe_site_scores(proposal.genesis.params, len(_list_validators(review))):
         yield "note", note
 

@@ -222,7 +222,7 @@ class RunResult:
     def sites(self) -> list[Row]:
         """One row per site: its ``site_tests``, and what the blocks say about it (`flobc docs site-table`).
 
-        If the trainers are sites, rows have ``size``, ``is_size_agreed``, ``share``, ``size_share``,
+        If the trainers are sites, rows have ``size``, ``is_size_agreed``, ``claimed_size``, ``share``, ``size_share``,
         ``validation_loss``, ``validation_metric``, ``is_known_to_differ``, ``finding`` and the key ``trainer``. A site
         without test examples has 0 ``examples``, and NaN as its loss and metrics.
         """

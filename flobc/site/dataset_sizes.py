@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from flobc.analysis.site_table import SiteTable
 from flobc.data.disclosure import FEWEST_PERSONS
 from flobc.errors import UsageError
 from flobc.site.overview import Overview
@@ -56,12 +57,13 @@ def compare_with_data(root: Path | None, overview: Overview) -> Iterator[str]:
             )
 
 
-def compare_with_claims(sizes: Mapping[str, int], claims: Mapping[str, int]) -> Iterator[str]:
+def compare_with_claims(table: SiteTable | None) -> Iterator[str]:
     """Yield a clause for each site that claims far more or fewer training examples than its agreed size."""
-    for name, size in sizes.items():
-        if name in claims and not _LEAST_TRAINED * size / _FAR <= claims[name] <= _FAR * size:
+    for row in () if table is None else table.rows:
+        claim = row.claimed_size
+        if row.size and claim is not None and not _LEAST_TRAINED * row.size / _FAR <= claim <= _FAR * row.size:
             yield (
-                f"{name} reports {claims[name]} training examples, but counts with the size {size}; check its data "
+                f"{row.site} reports {claim} training examples, but counts with the size {row.size}; check its data "
                 "and its size"
             )
 

@@ -56,7 +56,6 @@ class StudyView(_Model):
         reason: Why the study was cancelled.
         sites: The answer of each invited site. That of this site is from its own state.
         epsilon_after: The data set's epsilon if this site consented, or None without noise or after its answer.
-        claims: The number of training examples that each site claims in the newest block that this site has read.
         is_reviewed: Whether a steward of this site has approved the study's code.
         progress: What the study's supervisor reports, or why it failed.
         files: The paths of the results, below the study's folder in ``RESULTS``.
@@ -74,7 +73,6 @@ class StudyView(_Model):
     chain: bytes | None = None
     validators: tuple[str, ...] = ()
     epsilon_after: float | None = None
-    claims: dict[str, int] = {}
     is_reviewed: bool = False
     progress: Progress | None = None
     files: tuple[str, ...] = ()

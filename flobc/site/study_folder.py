@@ -79,7 +79,6 @@ class Progress(BaseModel):
 
     Attributes:
         height: The newest block of the site's ledger, or None if the ledger does not answer yet.
-        claims: The number of training examples that each site claims.
         ledger: The ledger's address.
         explorer: The explorer's address.
         problems: Sentences about nodes that do not take part, here or at other sites.
@@ -88,7 +87,6 @@ class Progress(BaseModel):
     """
 
     height: int | None = None
-    claims: dict[str, int] = {}
     ledger: str | None = None
     explorer: str | None = None
     problems: tuple[str, ...] = ()

@@ -92,11 +92,3 @@ def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotatio
     if (study := find_study(reader)) is not None:
         return build_annotations(study)
     return NO_ANNOTATIONS if path is None else find_annotations(path)
-
-
-def read_claims(study: StartedStudy, reader: ChainReader) -> dict[str, int]:
-    """Return the number of training examples that each site claims in the newest block, by the site's name."""
-    block = reader.block(reader.height)
-    names = study.names
-    headers = () if block is None else block.body.headers
-    return {names[header.trainer]: header.num_examples for header in headers if header.trainer in names}

@@ -113,8 +113,9 @@ def test_the_studies_have_the_sizes_on_the_cards(tutorial):
     study = sites.ask("flobc study show failure --dir london")
     assert study["sizes"] == approved
     assert sorted(approved) == SITES
-    assert len(study["claims"]) >= 3
-    assert all(0.4 < claim / approved[name] < 0.8 for name, claim in study["claims"].items())
+    rows = [row for row in study["site_table"]["rows"] if row["claimed_size"] is not None]
+    assert len(rows) >= 3
+    assert all(0.4 < row["claimed_size"] / approved[row["site"]] < 0.8 for row in rows)
 
 
 def test_the_model_ranks_the_patients_of_another_hospital(tutorial):

@@ -23,7 +23,6 @@ from functools import partial
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.prometheus import Metrics
 from flobc.analysis.site_table import SiteTable
-from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import lock_directory
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
@@ -45,9 +44,8 @@ from flobc.site.overview import (
     list_other_versions,
 )
 from flobc.site.requests import Approve, Cancel, Decline, Request, RestoreAccount, decode_request
-from flobc.site.study_folder import CHAIN, read_result_table
+from flobc.site.study_folder import read_result_table
 from flobc.studies.board import Board, apply_record, build_board, conclude_proposal
-from flobc.studies.chain_study import read_claims
 from flobc.studies.consent import (
     Site,
     SiteState,
@@ -285,7 +283,7 @@ class SiteService:
         if inputs != self._views[0]:
             pending = (item.study for item in state.participations if item.proof is None and item.end is None)
             readable = (study for study in pending if not find_other_version(self._load_record(study)))
-            views = map(self._add_claims, describe_studies(site, state, known, map(self._load_proposal, readable)))
+            views = describe_studies(site, state, known, map(self._load_proposal, readable))
             self._views = (inputs, list(map(self._add_result, views)))
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
         return Overview(
@@ -305,16 +303,6 @@ class SiteService:
             problems=(*self._list_problems(known, now_s), *self._problems, *self._nodes.problems),
         )
 
-    def _add_claims(self, view: StudyView) -> StudyView:
-        item = self._state.find(view.digest)
-        if item is None or item.proof is None or not item.finished_s:
-            return view
-        try:
-            with closing(open_chain(self._directory.public / RESULTS / view.name / CHAIN)) as reader:
-                return view.model_copy(update={"claims": read_claims(read_proof(item.proof), reader)})
-        except (FlobcError, OSError):  # the operator may have moved the results
-            return view
-
     def _add_result(self, view: StudyView) -> StudyView:
         item = self._state.find(view.digest)
         if item is None or item.proof is None or not item.finished_s:
@@ -324,7 +312,7 @@ class SiteService:
         if files and view.digest not in self._tables:
             try:
                 self._tables[view.digest] = read_result_table(read_proof(item.proof), folder)
-            except FlobcError as error:
+            except (FlobcError, OSError) as error:  # the operator may have moved the results
                 logger.warning("the study %s is shown without its table of sites. %s", view.name, error)
                 self._tables[view.digest] = None
         return view.model_copy(update={"files": tuple(files), "site_table": self._tables.get(view.digest)})
@@ -335,11 +323,7 @@ class SiteService:
             return view
         table = view.site_table if view.files else progress.site_table
         return view.model_copy(
-            update={
-                "progress": progress.model_copy(update={"site_table": None}),
-                "site_table": table,
-                "claims": view.claims or progress.claims,
-            }
+            update={"progress": progress.model_copy(update={"site_table": None}), "site_table": table}
         )
 
     def _list_problems(self, board: Board, now_s: int) -> Iterator[str]:

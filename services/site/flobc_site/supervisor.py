@@ -42,7 +42,7 @@ from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
 from flobc.site.study_folder import CHAIN, MODEL, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
-from flobc.studies.chain_study import build_annotations, read_claims
+from flobc.studies.chain_study import build_annotations
 from flobc.studies.documents import decode_document
 from flobc.studies.proof import StudyProof, read_proof
 from flobc.task_api.capabilities import DataDependentTask, has_capability
@@ -167,7 +167,6 @@ class Supervisor:
         elif height and now_s > self._reviewed_s + _REVIEW_S:
             self._reviewed_s = now_s
             with closing(reader.reopen()) as chain:
-                self._report(claims=read_claims(self._study, chain))
                 self._watch.catch_up(chain.light_client, chain.block, chain.height)
                 notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
             self._notices = list_sentences(notices, self._annotations)

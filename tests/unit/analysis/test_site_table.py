@@ -52,6 +52,7 @@ def test_shares_are_means_over_all_steps_and_an_agreed_size_replaces_the_claim()
     assert titles == ["site", "size", "share", "by size", "validation loss", "validation accuracy"]
     assert rows[0] == ["east", "100 claimed", "35.0%", "25.0%", "0.2000", "0.9000"]
     assert rows[2] == ["west", "200 agreed", "30.0%", "50.0%", "0.3000", "0.8000"]
+    assert table.rows[2].claimed_size == 100
 
 
 def test_the_figures_of_an_older_model_are_not_shown():

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc.analysis.site_table import SiteRow, SiteTable
 from flobc.cli.main import main
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.site.requests import Approve
@@ -268,15 +269,22 @@ def test_sizes_count_once_the_members_approve_them(flobc, sites):
         assert "about 200 examples here, but its approved size is 600" in flobc(f"{command} --dir south")
 
 
-def test_a_site_that_trains_on_far_fewer_examples_than_agreed_is_named(flobc, tmp_path):
+def test_a_running_study_shows_its_table_and_the_claims_that_are_far_from_a_size(flobc, tmp_path):
+    rows = tuple(
+        SiteRow(name, name.encode().hex(), 1000, True, claim, 0.2, 0.25, 0.5, None, False, finding)
+        for name, claim, finding in (("east", 60, None), ("north", 600, "misfit"), ("west", 6000, None))
+    )
     with memory_sites(tmp_path) as sites:
         digest = sites.propose(sizes=dict.fromkeys(NAMES, 1000))
         for site in sites.values():
             site.submit(Approve(digest))
         sites.settle()
-        sites["south"].report(claims={"east": 60, "north": 600, "west": 6000})
+        sites["south"].report(height=4, site_table=SiteTable(1, 4, rows, "accuracy", can_mark=True))
         sites.step()
-        assert re.findall(r"(\w+) reports \d+ training", flobc("study show relapse --dir south")) == ["east", "west"]
+        shown = flobc("study show relapse --dir south")
+    assert re.findall(r"(\w+) reports \d+ training", shown) == ["east", "west"]
+    assert re.search(r"(?m)^north +1000 agreed +20.0% +25.0% +0.5000 +the model does not fit", shown)
+    assert shown.count("The model does not fit the data of north") == 1
 
 
 def test_studies_of_another_protocol_version_are_named_and_hide_nothing(flobc, tmp_path, monkeypatch):
