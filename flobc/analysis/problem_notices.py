@@ -15,7 +15,7 @@ import json
 import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, get_args
 
 from flobc.analysis.site_table import (
@@ -37,12 +37,17 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 
-Kind = Literal["left_out", "small_share", "backstop", "site_data", "absent"]
+Kind = Literal["left_out", "small_share", "large_claim", "backstop", "site_data", "absent"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
 MAX_SHOWN = 5
 _LEAST_PROGRESS = 0.05
 """A backstop means convergence if the model beats a constant answer by this part. Weak predictors reach a tenth."""
+_LARGE_CLAIM = 2.5
+"""Times the size that counts. With 2, 3 of 10 honest runs under dirichlet:0.5 with ten classes would get a notice.
+
+With 3, a trainer with a third of the usual size could often claim ten times its examples unnoticed.
+"""
 
 _CHECK = "Check this site's codes, units and labels."
 _SITE_DATA = {
@@ -68,7 +73,6 @@ _SMALL = {
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
     "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority",
     "equal": "this chain gives all trainers the same weight",
-    "claim": "the chain limits how much the largest claims of examples count",
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
     "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",
 }
@@ -78,7 +82,7 @@ _PLAN_ADVICE = {
     "reweighted": _OTHER_RULE,
     "clipped": "If the site has far more examples, agree on them with --sizes in flobc ops reconfigure.",
     "equal": "To change that, choose --weight-by examples with flobc ops reconfigure.",
-    "claim": "If the claim is true, agree on it with --sizes in flobc ops reconfigure.",
+    "claim": "Give it with --sizes, in a new run or in flobc ops reconfigure.",
     "stopped": "Start it again, or remove it with flobc ops reconfigure.",
 }
 """Advice to change the chain, by cause. A study gets none, because its sites consented to fixed settings."""
@@ -92,7 +96,7 @@ _ADVICE = {
     "stale": "Find a faster machine for {}, whose updates arrive late.",
     "reweighted": "Check the data of {}, whose updates differ from the majority.",
     "equal": "Check that equal weights are fair to {}, with far more examples than others.",
-    "claim": "Check the number of examples of {}, which counts only in part.",
+    "claim": "Check the size of {} and agree on it, because such a large claim counts only in part.",
     "trust": "Check the data of {}, whose updates get little weight.",
     "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
     "misfit": "Check the codes, units and labels of {}, whose data the model does not fit.",
@@ -113,7 +117,8 @@ class BlockSymptoms:
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
     with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
-    block. ``has_backstop``: whether the step was shortened although the model has learnt little.
+    block. ``has_backstop``: whether the step was shortened although the model has learnt little. ``large_claims``:
+    the claimed numbers of examples that are far above what counts.
     """
 
     height: int
@@ -123,6 +128,7 @@ class BlockSymptoms:
     small: Mapping[bytes, str]
     served: tuple[bytes, ...]
     opposed: tuple[bytes, ...]
+    large_claims: Mapping[bytes, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -194,7 +200,12 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     has_backstop = block.header.backstop > Backstop.PLAIN_STEP and not _has_learnt(block)
     opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
     is_scored = bool(body.passes)
-    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed)
+    large_claims = {
+        item.trainer: size
+        for item, size, counted in _list_sizes(params.weights, block)
+        if params.weights.weight_by == "examples" and size > _LARGE_CLAIM * counted
+    }
+    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims)
 
 
 def _has_learnt(block: Block) -> bool:
@@ -206,19 +217,18 @@ def _has_learnt(block: Block) -> bool:
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
     """Return the findings as JSON text, for a cache."""
-    causes = [
-        {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
-    ]
+    mappings = (signs.left_out, signs.small, signs.large_claims)
+    values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
+    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, values, keys])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, causes, keys = json.loads(text)
-    left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
+    height, is_scored, has_backstop, values, keys = json.loads(text)
+    left_out, small, large_claims = ({bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values)
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
-    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, large_claims)
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -232,30 +242,37 @@ def _explain_exclusion(item: Decision) -> str | None:
     return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(item.treatment)
 
 
+def _list_sizes(params: WeightParams, block: Block) -> list[tuple[Decision, int, int]]:
+    """Return each scored update with its agreed or claimed size, and the size that counts among them (AGG-W2)."""
+    agreed = get_agreed_sizes(params)
+    scored = [pair for pair in zip(block.body.decisions, block.body.headers, strict=True) if pair[0].is_scored]
+    standings = [Standing(1, max(1, header.num_examples), agreed.get(item.trainer, 0)) for item, header in scored]
+    counted = count_sizes(params, standings, standings)
+    return [
+        (item, standing.agreed or standing.num_examples, size)
+        for (item, _), standing, size in zip(scored, standings, counted, strict=True)
+    ]
+
+
 def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
-    pairs = zip(block.body.decisions, block.body.headers, strict=True)
-    agreed = get_agreed_sizes(params)
-    scored = [
-        (item, agreed.get(item.trainer) or max(1, header.num_examples)) for item, header in pairs if item.is_scored
-    ]
-    used = [(item, claim) for item, claim in scored if item.share]
-    standings = {item.update: Standing(1, claim, agreed.get(item.trainer, 0)) for item, claim in scored}
-    counted = count_sizes(params, [standings[item.update] for item, _ in used], list(standings.values()))
-    examples = sum(claim for _, claim in used)
-    masses = sum(counted)
-    shares = sum(item.share for item, _ in used)
-    weights = sum(item.weight for item, _ in used)
-    longest = max(1, *(item.clip for item, _ in used))
+    used = [(item, size, mass) for item, size, mass in _list_sizes(params, block) if item.share]
+    examples = sum(size for _, size, _ in used)
+    masses = sum(mass for _, _, mass in used)
+    shares = sum(item.share for item, _, _ in used)
+    weights = sum(item.weight for item, _, _ in used)
+    longest = max(1, *(item.clip for item, _, _ in used))
     notices = {}
-    for (item, claim), mass in zip(used, counted, strict=True):
-        if item.share * examples >= SMALL_SHARE * claim * shares:
+    for item, size, mass in used:
+        # What the limit on claims takes away has its own notice.
+        expected = size / examples if params.weight_by == "equal" else min(size / examples, mass / masses)
+        if item.share >= SMALL_SHARE * expected * shares:
             continue
         factors = {
             "clipped": item.clip / longest,
             "stale": item.discount / FACTOR_ONE,
             "reweighted": item.share * FACTOR_ONE**2 / max(1, item.weight * item.discount * item.clip),
-            "claim" if params.weight_by == "examples" else "equal": mass * examples / (masses * claim),
+            "equal": mass / masses / expected,
             "trust": item.weight * masses / max(1, weights * mass),
         }
         notices[item.trainer] = min(factors, key=factors.__getitem__)
@@ -274,7 +291,7 @@ def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> li
     }
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
-    return _find_backstop(recent) + of_sites + others
+    return _find_backstop(recent) + of_sites + others + _find_large_claims(recent)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -304,8 +321,30 @@ def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     return [Notice("backstop", "regression", (), sentences)]
 
 
+def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:
+    """Return in how many of these blocks each trainer's update was used or left out."""
+    return Counter(key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served))
+
+
+def _find_large_claims(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    rounds = _count_rounds(recent)
+    counts = Counter(key for signs in recent for key in signs.large_claims)
+    newest = {key: claim for signs in recent for key, claim in signs.large_claims.items()}
+    return [
+        Notice(
+            "large_claim",
+            "claim",
+            (key,),
+            f"The size that {{}} claims, {claim} examples, is far above what counts, because a size that is not agreed "
+            "is limited. This also happens to an honest large trainer. Check its size, and agree on the true one.",
+        )
+        for key, claim in sorted(newest.items())
+        if is_repeated(counts[key], rounds[key])
+    ]
+
+
 def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    rounds = Counter(key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served))
+    rounds = _count_rounds(recent)
     notices = []
     for key in sorted({key for signs in recent for key in (*signs.left_out, *signs.small)}):
         out = Counter(signs.left_out[key] for signs in recent if key in signs.left_out)

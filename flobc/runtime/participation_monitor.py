@@ -297,7 +297,7 @@ class ShareReview:
         self._get_block = get_block
         self._scheduler = scheduler
         self._meter = meter
-        self._causes: dict[bytes, tuple[str, str]] = {}
+        self._told: set[tuple[bytes, str, str]] = set()
         self._height = 0
         self._reviewed = 0
         self._is_due = True
@@ -319,15 +319,19 @@ class ShareReview:
         self._scheduler.post(lambda: self._finish(notices))
 
     def _finish(self, notices: list[Notice]) -> None:
-        own = {key: notice for notice in notices for key in notice.parties if key in self._names}
+        own: dict[tuple[bytes, str, str], Notice] = {
+            (key, notice.kind, notice.cause): notice
+            for notice in notices
+            for key in notice.parties
+            if key in self._names
+        }
         count_notices(self._meter, list(own.values()))
-        causes: dict[bytes, tuple[str, str]] = {key: (notice.kind, notice.cause) for key, notice in own.items()}
-        for key, notice in own.items():
-            if self._causes.get(key) != causes[key]:
+        for subject, notice in own.items():
+            if subject not in self._told:
                 logger.warning("%s", notice.describe(self._annotations))
-        for key in sorted(self._causes.keys() - causes.keys()):
+        for key in sorted({key for key, _, _ in self._told} - {key for key, _, _ in own}):
             logger.info("%s has its usual share again", self._names[key])
-        self._causes = causes
+        self._told = set(own)
         self._scheduler.call_later(REVIEW_MS, self._allow_next)
 
     def _allow_next(self) -> None:

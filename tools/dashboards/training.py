@@ -174,8 +174,10 @@ NOTICES = Row(
     "Notices",
     Panel(
         "Trainers that are left out",
-        "Normally 0. These trainers keep getting little weight, or their site's data stands out. Their logs say why.",
-        Query(chain_max(pick("flobc_notices", 'kind=~"left_out|small_share|site_data"'), "kind"), "{{kind}}"),
+        "Normally 0. These trainers get little weight for their size, or their data stands out. Their logs say why.",
+        Query(
+            chain_max(pick("flobc_notices", 'kind=~"left_out|small_share|large_claim|site_data"'), "kind"), "{{kind}}"
+        ),
         limit=Limit("TrainerLeftOut", 1),
     ),
     Panel(

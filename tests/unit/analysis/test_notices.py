@@ -34,6 +34,7 @@ from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import Fault, Treatment
+from flobc.protocol.params import set_sizes
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
@@ -212,7 +213,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     assert meter.values["flobc_notices", "left_out"] == told
 
 
-@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA])
+@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA, "claim"])
 def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
     names = {bytes([number]) * 32: name for number, name in enumerate(("east", "north", "west"))}
     (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))
@@ -224,3 +225,47 @@ def test_advice_names_five_parties_and_counts_the_others() -> None:
     names = {name.encode() * 32: name for name in "gfedcba"}
     (advice,) = list_advice([Notice("left_out", "harm", (key,), "{}") for key in names], Annotations(names))
     assert "a, b, c, d, e and 2 more" in advice.sentence
+
+
+@pytest.mark.parametrize(
+    ("claim", "weight_by", "agreed", "blocks", "is_named"),
+    [
+        (260, "examples", 0, 3, True),
+        (10**6, "examples", 0, 3, True),
+        (250, "examples", 0, 3, False),
+        (260, "examples", 0, 2, False),
+        (260, "examples", 100, 3, False),
+        (260, "claims", 0, 3, False),
+        (260, "equal", 0, 3, False),
+    ],
+)
+def test_a_claim_far_above_what_counts_gets_one_notice(honest, claim, weight_by, agreed, blocks, is_named) -> None:
+    """AGG-W2: the others claim 100 examples."""
+    key = honest.prepared.trainers[2].public_key
+    params = set_sizes(honest.state.params, {key: agreed})
+    params = dataclasses.replace(params, weights=dataclasses.replace(params.weights, weight_by=weight_by))
+    watch = NoticeWatch(params)
+    for block in honest.blocks[:blocks]:
+        headers = [
+            dataclasses.replace(own, num_examples=claim if own.trainer == key else 100) for own in block.body.headers
+        ]
+        watch.add(dataclasses.replace(block, body=dataclasses.replace(block.body, headers=tuple(headers))))
+    assert [(item.kind, item.parties) for item in watch.list_notices()] == [("large_claim", (key,))] * is_named
+
+
+def test_a_large_claim_is_told_beside_another_notice_of_its_trainer(tmp_path, caplog) -> None:
+    result = run(directory=tmp_path / "run", rounds=ROUNDS, attack="label_flip:claim=3@0.17", **OPTIONS)
+    messages = [row["message"] for row in result.notices]
+    assert [row["kind"] for row in result.notices] == ["left_out", "large_claim"]
+    assert messages[1].startswith("The size that trainer 5 claims, ")
+    assert [item.message for item in check_run(tmp_path / "run")] == messages
+    signs = read_symptoms(result.state.params, result.blocks[-1])
+    assert decode_symptoms(encode_symptoms(signs)) == signs
+    loop: Any = WaitingLoop()
+    meter = NotingMeter()
+    client = LightClient(result.state.genesis)
+    caplog.clear()
+    ShareReview(client, Annotations(result.names), lambda at: result.blocks[at - 1], loop, meter).on_block(ROUNDS)
+    loop.posted.get(timeout=PATIENCE_S)()
+    assert caplog.messages == messages
+    assert meter.values["flobc_notices", "large_claim"] == meter.values["flobc_notices", "left_out"] == 1
