@@ -41,6 +41,8 @@ Kind = Literal["left_out", "small_share", "large_claim", "backstop", "site_data"
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
 MAX_SHOWN = 5
+_MAX_READ = 1000
+"""Blocks that are read at once for the table of sites, so that a command answers soon on a chain without an end."""
 _LEAST_PROGRESS = 0.05
 """A backstop means convergence if the model beats a constant answer by this part. Weak predictors reach a tenth."""
 _LARGE_CLAIM = 2.5
@@ -398,7 +400,7 @@ class NoticeWatch:
         Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
         """
         missing = range(self.height + 1, height + 1)
-        for wanted in missing if self._sites else missing[-WINDOW:]:
+        for wanted in missing[-_MAX_READ:] if self._sites else missing[-WINDOW:]:
             block = get_block(wanted)
             if block is not None and has_body(block):
                 require_certified(client, block, wanted)

@@ -112,7 +112,12 @@ def save_sites(root: Path, sites: Sequence[SiteNodes]) -> None:
 
 
 def load_sites(path: Path | None) -> tuple[SiteNodes, ...]:
-    """Return the sites in a run's directory; none for other paths. **Raises** DataError if the file is damaged."""
+    """Return the sites in a run's or system's directory; none for other paths. **Raises** DataError."""
+    return load_sites_file(path / SITE_NODES) if path is not None and (path / SITE_NODES).exists() else ()
+
+
+def load_sites_file(path: Path) -> tuple[SiteNodes, ...]:
+    """Return the sites that ``save_sites`` wrote. **Raises** DataError if the file is missing or damaged."""
 
     def read(stored: Any) -> tuple[SiteNodes, ...]:
         return tuple(
@@ -120,7 +125,10 @@ def load_sites(path: Path | None) -> tuple[SiteNodes, ...]:
             for name, trainer, validator in stored["sites"]
         )
 
-    return () if path is None or not path.is_dir() else load_json(path / SITE_NODES, read, "delete it") or ()
+    sites = load_json(path, read, "delete it")
+    if sites is None:
+        raise DataError(f"There is no file {path} with the chain's sites; check the path.")
+    return sites
 
 
 def load_names(path: Path) -> dict[bytes, str]:

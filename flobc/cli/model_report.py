@@ -116,15 +116,21 @@ def describe_site_table(table: SiteTable | None) -> dict[str, Any] | None:
 
 
 def print_site_table(table: SiteTable | None) -> None:
-    """Print the table of sites and what to check. Of many sites, print those first that stand out."""
-    if table is None:
-        return
+    """Print the table of sites, if there is one, and what to check."""
+    if table is not None:
+        print_site_figures(table)
+        for warning in list_site_warnings(table):
+            print(show_text(warning))
+
+
+def print_site_figures(table: SiteTable) -> None:
+    """Print the table of sites and its meaning. Of many sites, print those first that stand out."""
     shown = sorted(table.rows, key=lambda row: not row.remark)[:_LISTED]
     print()
     print_table(*list_cells(replace(table, rows=tuple(shown))))
     if len(shown) < len(table.rows):
         print(f"... and {len(table.rows) - len(shown)} more; --json lists all")
-    print("", describe_cells(table), *map(show_text, list_site_warnings(table)), sep="\n")
+    print(f"\n{describe_cells(table)}")
 
 
 def _show_privacy(report: ModelReport) -> str:

@@ -192,6 +192,9 @@ class ExplorerSettings(ProgramSettings):
     listen: str = Field(default="127.0.0.1:8080", description="address to serve web pages on")
     data: File = Field(default=None, description="directory of the index; default: a temporary one, deleted at the end")
     names: File = Field(default=None, description='JSON file with names of trainers: {"PUBLIC KEY": "NAME"}')
+    sites: File = Field(
+        default=None, description='JSON file with sites: {"sites": [[NAME, TRAINER KEY, VALIDATOR KEY]]}'
+    )
     rounds: int = Field(default=0, description="height at which training ends, to show it; 0: it has no end", ge=0)
     web_certificate: File = Field(default=None, description="PEM file of the certificate for HTTPS; default: HTTP")
     web_key: File = Field(default=None, description="PEM file of that certificate's key")

@@ -79,6 +79,7 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert "warning: The model does not fit the data of west.csv" in shown
     assert flobc("status run")[0]["notices"] == [notice]
     table = flobc("verify run")[0]["site_table"]
+    assert flobc("status run")[0]["site_table"] == table
     assert table["warnings"] == [notice["message"]]
     assert table["rows"] == [{name: row[name] for name in table["rows"][0]} for row in summary["sites"]]
     flobc("model export run --out model")

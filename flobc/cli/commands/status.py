@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.analysis.absences import Attendance, read_attendance
-from flobc.analysis.problem_notices import Notice, describe_notice, list_sentences, read_notices
+from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice, list_sentences
+from flobc.analysis.site_table import SiteTable
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import Annotations, find_last_height
@@ -18,6 +19,7 @@ from flobc.chain.run_directory import find_holder, is_run_directory, load_settin
 from flobc.chain.summary import read_figures
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
+from flobc.cli.model_report import describe_site_table, print_site_figures
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import compute_header_digest
@@ -59,11 +61,15 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += [(store, show_record(record)) for store, record in records.items()]
     first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
-    notices = find_status_notices(reader, annotations) + ([] if attendance is None else attendance.list_notices())
+    notices, table = review_blocks(reader, annotations)
+    notices += [] if attendance is None else attendance.list_notices()
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
+    data["site_table"] = describe_site_table(table)
     data |= describe_members(annotations)
     console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
+    if table is not None and not console.json:
+        print_site_figures(table)
 
 
 def show_members(annotations: Annotations) -> Iterator[tuple[str, str]]:
@@ -87,13 +93,15 @@ def describe_members(annotations: Annotations) -> dict[str, object]:
     return {"study": json.loads(encode_document(annotations.study)), "rounds": annotations.rounds}
 
 
-def find_status_notices(reader: ChainReader, annotations: Annotations) -> list[Notice]:
-    """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
+def review_blocks(reader: ChainReader, annotations: Annotations) -> tuple[list[Notice], SiteTable | None]:
+    """Return the chain's notices and table of sites, or neither if its last blocks are damaged."""
+    watch = NoticeWatch(reader.genesis.params, sites=annotations.sites)
     try:
-        return read_notices(reader.light_client, reader.block, reader.height, annotations.sites)
+        watch.catch_up(reader.light_client, reader.block, reader.height)
     except (DataError, VerificationError) as error:
         Console().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
-        return []
+        return [], None
+    return watch.list_notices(), watch.build_table(reader.genesis.metric_name)
 
 
 def find_attendance(reader: ChainReader) -> Attendance | None:

@@ -45,10 +45,18 @@ from flobc.chain.local_system_directory import (
     save_best,
     save_plan,
 )
+from flobc.chain.offchain_metadata import save_sites
 from flobc.chain.readers.remote_ledgers import ASKING
-from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings, validate_room_for_system
+from flobc.chain.run_directory import (
+    SITE_NODES,
+    load_genesis,
+    load_settings,
+    save_genesis_and_settings,
+    validate_room_for_system,
+)
 from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.data.partitioning import BY_SITE
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
@@ -56,6 +64,7 @@ from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processe
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
+from flobc.preparation.run_sites import list_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
@@ -80,7 +89,10 @@ Say = Callable[[str], None]
 
 
 def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: int) -> None:
-    """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings."""
+    """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings.
+
+    ``ledgers`` is 0 if the services may run elsewhere, so that this machine may lack the data of a task with code.
+    """
     validate_room_for_system(root)
     admission = settings.params.admission
     if admission.mode == "invite" and admission.operator is None:
@@ -95,15 +107,19 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
             "This attack needs the updates of honest trainers, which a separate trainer cannot read; use it with "
             "flobc run or flobc simulate."
         )
-    if has_capability(task, PartitionedTask) or has_capability(task, ExplainedTask):
-        build_shards(settings, task)  # finds mistakes in own data before anything is written
+    is_by_site = settings.partition == "groups" or settings.validator_partition == BY_SITE
+    needs_data = (
+        has_capability(task, PartitionedTask) or has_capability(task, ExplainedTask) or (ledgers and is_by_site)
+    )
+    shards = build_shards(settings, task) if needs_data else None  # finds mistakes before anything is written
     for index, attack in attacks.items():
         fit_attack(attack, task, lambda: build_shards(settings, task), index)
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
-    prepared = prepare_chain(settings, task, (trainers, validators))
+    prepared = prepare_chain(settings, task, (trainers, validators), shards)
+    save_sites(root, () if shards is None else list_sites(prepared, shards))
     (root / "initial").mkdir(exist_ok=True)
     FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
     for index in range(ledgers):
@@ -275,6 +291,8 @@ def _build_environment(
     if role == "explorer":
         environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}
         environment |= {"NAMES": str(root / NAMES), "ROUNDS": str(plan.rounds)}
+        if (root / SITE_NODES).exists():
+            environment["SITES"] = str(root / SITE_NODES)
     elif role == "ledger":
         environment |= {"REDIS": plan.redis, "VALIDATORS": validators, "LISTEN": plan.ledgers[index]}
         environment["KEEP_BLOCKS"] = str(plan.keep_blocks)

@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 import flobc
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.local_system_directory import load_plan, save_plan
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.ops.local import system
@@ -82,3 +84,11 @@ def test_invalid_budget_in_the_environment(root: Path, capsys, monkeypatch: pyte
     monkeypatch.setenv("FLOBC_DP_EPSILON", "1")
     assert up(root) == 2
     assert "FLOBC_DP_EPSILON has no effect" in capsys.readouterr().err
+
+
+def test_a_system_knows_which_nodes_form_a_site(root: Path) -> None:
+    new = root.with_name("sites")
+    assert up(new, "--task", "synthetic", "--trainers", 2, "--validator-partition", "sites") == 0
+    _, site = find_annotations(new).sites
+    keys = [load_key_file(new / "nodes" / f"{role}-1" / "key").public_key for role in ("trainer", "validator")]
+    assert [site.trainer, site.validator] == keys
