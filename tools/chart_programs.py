@@ -14,6 +14,7 @@ from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 from flobc.tasks.image_classification import list_models
 from flobc.tasks.registry import shipped_names
+from flobc.tasks.simulated_sites import DIFFERENCES, MAX_SITES, MISTAKES
 from flobc.tasks.synthetic import SyntheticOptions
 
 Schema = dict[str, Any]
@@ -39,6 +40,11 @@ SET_BY_THE_CHART = {
     "data_dir",
 }
 """Parameters that have their own place in the values, and so none in ``chain.options``."""
+SITE_OPTIONS = (
+    f"sites=[2-{MAX_SITES}]|size_skew=[0-9.]+|differ=({'|'.join(DIFFERENCES)})|trained=(true|false)"
+    f"|mistake=({'|'.join(MISTAKES)})|mistaken_site=(-1|[0-9])"
+)
+"""The pattern of one option of a task with simulated sites."""
 
 
 def build_definitions(templates: Path) -> dict[str, Schema]:
@@ -82,7 +88,8 @@ def build_task() -> Schema:
     ]
     for name in names:
         if name != "synthetic":
-            rules.append(build_rule(f"^{name}:", {"enum": [f"{name}:{model}" for model in list_models(name)]}))
+            rules.append(build_rule(f"^{name}:.*=", {"pattern": f"^{name}:(({SITE_OPTIONS})(,|$))+$"}))
+            rules.append(build_rule(f"^{name}:[^=]*$", {"enum": [f"{name}:{model}" for model in list_models(name)]}))
     return {"type": "string", "allOf": rules}
 
 

@@ -20,6 +20,10 @@
 {{- define "flobc.checkTask" -}}
 {{- $values := .Values -}}
 {{- $task := splitList ":" $values.chain.task | first -}}
+{{- $sites := include "flobc.validators" . | int -}}
+{{- if and (include "flobc.hasSites" .) (not (and (eq $values.data.partition "groups") (eq (int $values.data.shards) $sites) (eq (int $values.genesis.founders) $sites))) -}}
+{{- fail (printf "chain.task is %s, whose sites each have a trainer and a validator; set data.partition to groups, and set data.shards, genesis.founders and the numbers of trainers and validators to the number of sites." $values.chain.task) -}}
+{{- end -}}
 {{- if and (eq $task "data") (not (or $values.data.existingClaim $values.data.parties)) -}}
 {{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (`flobc docs kubernetes`)." $values.chain.task) -}}
 {{- end -}}

@@ -188,6 +188,11 @@ replicas: {{ $live.spec.replicas }}
 {{- .Values.genesis.invitation.existingSecret | default (printf "%s-invitation" (include "flobc.name" .)) -}}
 {{- end -}}
 
+{{/* Not empty if the task simulates sites, as digits:sites=4 does. */}}
+{{- define "flobc.hasSites" -}}
+{{- regexFind "^(digits|fashion-mnist|mnist):.*=" .Values.chain.task -}}
+{{- end -}}
+
 {{/* The options of `flobc ops genesis`, as a list. */}}
 {{- define "flobc.genesisOptions" -}}
 {{- $options := list "--task" .Values.chain.task "--seed" (.Values.chain.seed | int64 | toString) -}}

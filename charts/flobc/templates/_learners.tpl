@@ -30,6 +30,8 @@
 {{- /* A party's validator scores on all of its validation data. A Flower app selects its data itself. */}}
 {{- if and .party (eq .role "validator") (not (hasPrefix "flower:" .root.Values.chain.task)) (not (has "FLOBC_VALIDATOR_PARTITION" $given)) }}
 - {name: FLOBC_VALIDATOR_PARTITION, value: shared}
+{{- else if and (include "flobc.hasSites" .root) (eq .role "validator") (not (has "FLOBC_VALIDATOR_PARTITION" $given)) }}
+- {name: FLOBC_VALIDATOR_PARTITION, value: sites}
 {{- end }}
 {{- with $options.extraEnv }}
 {{ toYaml . }}

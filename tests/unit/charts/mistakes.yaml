@@ -103,6 +103,7 @@
 - {names: chain.options, values: {chain: {options: ["--sync ssp"]}}}
 - {names: chain.task, use: data.existingClaim, values: {chain: {task: "data:patients.csv?label=outcome"}}}
 - {names: chain.task, values: {chain: {task: "digits:cnnn"}}}
+- {names: chain.task, values: {chain: {task: "digits:site=4"}}}
 - {names: chain.task, values: {chain: {task: "hospital.tasks:scans"}}}
 - {names: chain.task, use: digits, values: {chain: {task: cifar10}}}
 - {names: data.partition, values: {data: {partition: random}}}

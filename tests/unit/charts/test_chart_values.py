@@ -402,3 +402,10 @@ def test_the_tasks_of_the_images_need_no_other_image() -> None:
 
     for task in (*shipped_names(), "digits:mlp", "synthetic:examples=50,seed=1"):
         assert render({"chain": {"task": task}, "data": {"existingClaim": "sets"}})
+
+
+def test_the_validators_of_a_task_with_sites_get_their_own_data() -> None:
+    task = {"chain": {"task": "digits:sites=4,mistake=codes"}}
+    assert "set data.partition to groups" in refuse(task)
+    items = render(task | {"data": {"partition": "groups", "shards": 4}, "genesis": {"founders": 4}})
+    assert json.dumps(items).count('{"name": "FLOBC_VALIDATOR_PARTITION", "value": "sites"}') == 1
