@@ -306,6 +306,8 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
             sentences = _SITE_DATA[row.finding]
             if table.can_mark and row.finding != "misfit":
                 sentences += " If its data is right, train again with --known-to-differ {}."
+            if len(table.rows) == 2:
+                sentences += " With two sites, the mistake can also be at the other one, so check both."
             notices.append(Notice("site_data", row.finding, (bytes.fromhex(row.trainer),), sentences))
     return notices
 

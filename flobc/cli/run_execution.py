@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
-from flobc.analysis.site_table import list_cells
+from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
 from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
@@ -198,10 +198,12 @@ def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
     """Print the table of sites. Of many sites, print those that stand out or have the highest test loss."""
     ranked = sorted(result.sites, key=lambda site: (not site.get("finding"), -site["loss"]))
     hidden = {name for site in ranked[_MAX_SITES:] for name in (site["site"], f"{site['site']} alone")}
-    titles, rows = list_cells(result.site_table, build_site_tests(result.state.height, result.site_tests, alone))
+    tests = build_site_tests(result.state.height, result.site_tests, alone) if result.site_tests else None
+    titles, rows = list_cells(result.site_table, tests)
     print_table(titles, (row for row in rows if row[0] not in hidden))
     if hidden:
         print(f"... and {len(ranked) - _MAX_SITES} more sites; --json shows all")
+    print(f"\n{describe_cells(result.site_table, tests)}")
 
 
 def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:

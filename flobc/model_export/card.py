@@ -11,11 +11,12 @@ from typing import Any
 from flobc.analysis.absences import read_attendance
 from flobc.analysis.contribution import build_card_section
 from flobc.analysis.problem_notices import list_site_warnings
-from flobc.analysis.site_table import SiteTable, describe_cells, list_cells, read_site_table
+from flobc.analysis.site_table import describe_cells, list_cells, read_site_table
 from flobc.chain.offchain_metadata import Annotations, SiteNodes, StudySummary
 from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_figures
+from flobc.config.run_parameters import describe_site_scores
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import FlobcError
 from flobc.preparation.resolve import describe_params
@@ -55,7 +56,7 @@ def build_card(
         begun[:start],
         opening,
         "" if annotations.study is None else _describe_study(annotations.study),
-        _describe_sites(read_site_table(reader, annotations.sites or sites, manifest["height"])),
+        _describe_sites(reader, annotations.sites or sites, manifest["height"]),
         begun[start:],
         _describe_outputs(manifest.get("encoding", {})),
         _describe_results(results, manifest["task"]),
@@ -82,11 +83,15 @@ def _describe_study(study: StudySummary) -> str:
     return "\n\n".join(filter(None, paragraphs))
 
 
-def _describe_sites(table: SiteTable | None) -> str:
+def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> str:
+    table = read_site_table(reader, sites, height)
     if table is None:
         return ""
     cells = "\n".join(build_table(*list_cells(table)))
-    return "\n\n".join(["## Sites", describe_cells(table), cells, *list_site_warnings(table)])
+    params = reader.light_client.get_configuration(height).params
+    note = describe_site_scores(params, sum(site.validator is not None for site in sites))
+    notes = [f"{note.capitalize()}."] if note else []
+    return "\n\n".join(["## Sites", describe_cells(table), cells, *list_site_warnings(table), *notes])
 
 
 def _describe_outputs(encoding: Mapping[str, Any]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import logging
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -111,22 +112,35 @@ def find_agreements(
     needs_data = settings.sizes == SHARD_SIZES or (names and settings.partition == "groups")
     data = (shards or build_shards(settings, task)).trainers if needs_data else ()
     groups = data.groups if isinstance(data, LazyShards) else []
-    differing = [keys[_find_trainer(name, groups) if groups else int(name)] for name in names]
+    differing = [keys[index] for index in (_find_trainers(names, groups) if groups else map(int, names))]
     if settings.sizes == NO_SIZES:
         return Agreements({}, differing)
     sizes = map(len, data) if settings.sizes == SHARD_SIZES else map(int, settings.sizes.split(","))
     return Agreements(dict(zip(keys, sizes, strict=True)), differing)
 
 
-def _find_trainer(name: str, groups: Sequence[Sequence[str]]) -> int:
-    """Return the number of the trainer that has the site ``name``. **Raises** ParameterError."""
+def _find_trainers(names: Sequence[str], groups: Sequence[Sequence[str]]) -> list[int]:
+    """Return the numbers of the trainers that have the named sites. **Raises** ParameterError.
+
+    A site's name may contain commas, at which the option's value was split. So ``names`` must have all of its parts.
+    """
     by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
-    if name not in by_site:
+    parts = {site: {part.strip() for part in site.split(",")} for site in by_site}
+    named = [site for site in by_site if parts[site].issubset(names)]
+    uses = Counter(part for site in named for part in parts[site])
+    if unknown := ",".join(name for name in names if name not in uses):
         shown = ", ".join(sorted(by_site)[:10]) + (", ..." if len(by_site) > 10 else "")
         raise ParameterError(
-            "known_to_differ", f"--known-to-differ names {name!r}, but the data has no such site; choose from {shown}."
+            "known_to_differ",
+            f"--known-to-differ names {unknown!r}, but the data has no such site; choose from {shown}.",
         )
-    return by_site[name]
+    for site in named:
+        if all(uses[part] > 1 for part in parts[site]):
+            raise ParameterError(
+                "known_to_differ",
+                f"--known-to-differ may or may not mean {site!r}; remove commas from the sites' names.",
+            )
+    return [by_site[site] for site in named]
 
 
 def build_genesis(

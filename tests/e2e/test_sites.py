@@ -84,6 +84,7 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert table["rows"] == [{name: row[name] for name in table["rows"][0]} for row in summary["sites"]]
     flobc("model export run --out model")
     assert notice["message"] in Path("model/README.md").read_text()
+    assert "With 3 sites that validate" in Path("model/README.md").read_text()
     assert main(["verify", "run"]) == 0
     assert re.search(
         r"west.csv +60 agreed .* 14.3% .* the model does not fit this site's data", capsys.readouterr().out
@@ -325,3 +326,13 @@ def test_attacks_on_labels_fit_the_classes_of_the_data(flobc):
     assert "classes=3" in flobc(f"{line} --label y --attack label_flip:classes=10@0.5 --dir a", 2)[1]
     assert "from 0 to 2" in flobc(f"{line} --label y --attack backdoor:target=3@0.5 --dir b", 2)[1]
     assert "needs classes" in flobc(f"{line} --label x --attack label_flip@0.5 --dir c", 2)[1]
+
+
+def test_a_site_with_a_comma_in_its_name_can_be_known_to_differ(flobc, capsys):
+    Path("sites/west.csv").rename("sites/west,2.csv")
+    command = f"{RUN} --rounds 1 --known-to-differ west,2.csv"
+    rows = flobc(f"{command} --dir run")[0]["sites"]
+    assert [row["site"] for row in rows if row["is_known_to_differ"]] == ["west,2.csv"]
+    Path("sites/north.csv").rename("sites/2.csv")
+    assert main([*command.split(), "--dir", "other"]) == 2
+    assert "may or may not mean '2.csv'" in capsys.readouterr().err

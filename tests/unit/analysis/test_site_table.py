@@ -138,3 +138,9 @@ def test_among_sites_with_their_own_mixes_only_shuffled_labels_are_named(mistake
     for row in result.sites:
         own = task.evaluate(result.vector, splits.validation[np.flatnonzero(splits.validation_groups == row["site"])])
         assert (row["validation_loss"], row["validation_metric"]) == pytest.approx((own.loss, own.accuracy), abs=1e-5)
+
+
+def test_of_two_sites_both_are_to_be_checked():
+    table = build_table([build_figures(loss=3)] * 3)
+    assert "check both" not in list_site_warnings(table)[0]
+    assert "check both" in list_site_warnings(replace(table, rows=table.rows[1:]))[0]
