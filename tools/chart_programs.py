@@ -14,7 +14,7 @@ from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 from flobc.tasks.image_classification import list_models
 from flobc.tasks.registry import shipped_names
-from flobc.tasks.simulated_sites import DIFFERENCES, MAX_SITES, MISTAKES
+from flobc.tasks.simulated_sites import DATA_SETS, DIFFERENCES, MAX_SITES, MISTAKES
 from flobc.tasks.synthetic import SyntheticOptions
 
 Schema = dict[str, Any]
@@ -88,8 +88,9 @@ def build_task() -> Schema:
     ]
     for name in names:
         if name != "synthetic":
-            rules.append(build_rule(f"^{name}:.*=", {"pattern": f"^{name}:(({SITE_OPTIONS})(,|$))+$"}))
-            rules.append(build_rule(f"^{name}:[^=]*$", {"enum": [f"{name}:{model}" for model in list_models(name)]}))
+            models = f"^{name}:[^=]*$" if name in DATA_SETS else f"^{name}:"
+            rules.append(build_rule(models, {"enum": [f"{name}:{model}" for model in list_models(name)]}))
+    rules += [build_rule(f"^{name}:.*=", {"pattern": f"^{name}:(({SITE_OPTIONS})(,|$))+$"}) for name in DATA_SETS]
     return {"type": "string", "allOf": rules}
 
 

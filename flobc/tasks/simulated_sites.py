@@ -35,6 +35,7 @@ _COMMON_CLASSES = 8
 """A trained first model knows only these. With ``differ=classes``, so do all sites but the last."""
 _OUTCOME = {"digits": 8, "fashion-mnist": 6}
 """The class that is the rare outcome. Eights and shirts are easily confused with other classes."""
+DATA_SETS = tuple(_OUTCOME)
 _LABELS_ALPHA = 0.5
 """The usual skew in papers on federated learning, such as NIID-Bench."""
 _IMAGES = 7_500

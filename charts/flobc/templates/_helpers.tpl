@@ -190,7 +190,7 @@ replicas: {{ $live.spec.replicas }}
 
 {{/* Not empty if the task simulates sites, as digits:sites=4 does. */}}
 {{- define "flobc.hasSites" -}}
-{{- regexFind "^(digits|fashion-mnist|mnist):.*=" .Values.chain.task -}}
+{{- regexFind "^(digits|fashion-mnist):.*=" .Values.chain.task -}}
 {{- end -}}
 
 {{/* The options of `flobc ops genesis`, as a list. */}}

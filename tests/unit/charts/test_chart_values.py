@@ -405,7 +405,11 @@ def test_the_tasks_of_the_images_need_no_other_image() -> None:
 
 
 def test_the_validators_of_a_task_with_sites_get_their_own_data() -> None:
-    task = {"chain": {"task": "digits:sites=4,mistake=codes"}}
+    task = {
+        "chain": {"task": "digits:sites=4,mistake=codes"},
+        "trainers": {"replicas": 4},
+        "validators": {"replicas": 4},
+    }
     assert "set data.partition to groups" in refuse(task)
     items = render(task | {"data": {"partition": "groups", "shards": 4}, "genesis": {"founders": 4}})
     assert json.dumps(items).count('{"name": "FLOBC_VALIDATOR_PARTITION", "value": "sites"}') == 1
