@@ -52,6 +52,7 @@ def test_shares_are_means_over_all_steps_and_an_agreed_size_replaces_the_claim()
     assert titles == ["site", "size", "share", "by size", "validation loss", "validation accuracy"]
     assert rows[0] == ["east", "100 claimed", "35.0%", "25.0%", "0.2000", "0.9000"]
     assert rows[2] == ["west", "200 agreed", "30.0%", "50.0%", "0.3000", "0.8000"]
+    assert table.rows[2].claimed_size == 100
 
 
 def test_the_figures_of_an_older_model_are_not_shown():
@@ -137,3 +138,9 @@ def test_among_sites_with_their_own_mixes_only_shuffled_labels_are_named(mistake
     for row in result.sites:
         own = task.evaluate(result.vector, splits.validation[np.flatnonzero(splits.validation_groups == row["site"])])
         assert (row["validation_loss"], row["validation_metric"]) == pytest.approx((own.loss, own.accuracy), abs=1e-5)
+
+
+def test_of_two_sites_both_are_to_be_checked():
+    table = build_table([build_figures(loss=3)] * 3)
+    assert "check both" not in list_site_warnings(table)[0]
+    assert "check both" in list_site_warnings(replace(table, rows=table.rows[1:]))[0]
