@@ -15,7 +15,13 @@ from typing import NamedTuple
 
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
-from flobc.protocol.trust import WEIGHT_ONE, compute_length_factors, find_weight_limit, get_agreed_sizes
+from flobc.protocol.trust import (
+    KNOWN_TO_DIFFER_FACTOR,
+    WEIGHT_ONE,
+    compute_length_factors,
+    find_weight_limit,
+    get_agreed_sizes,
+)
 
 
 class Influence(NamedTuple):
@@ -57,6 +63,8 @@ def compute_influence(params: ChainParams, trainers: Collection[bytes], count: i
         return min(by_sizes, by_weight_limit * max(gains, default=1))
 
     factor = Fraction(params.aggregation.norm_factor_ppm, PPM)
+    if any(key in trainers for key in params.scoring.known_to_differ):
+        factor *= KNOWN_TO_DIFFER_FACTOR
     is_bounded = factor and params.scoring.mode != "alone"
     return Influence(find_most([Fraction(1)] * len(sizes)), factor * find_most(lengths) if is_bounded else None)
 

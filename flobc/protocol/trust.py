@@ -319,6 +319,13 @@ def find_weight_limit(params: WeightParams, active: int) -> int:
     return max(WEIGHT_ONE * params.max_weight_ppm // PPM, WEIGHT_ONE // max(active, 1))
 
 
+KNOWN_TO_DIFFER_FACTOR = 2
+"""Raises the bound of a trainer that is known to differ, because the others' updates vanish once the model fits them.
+
+Without it, a trained model learnt a new site's classes only to about 70 %.
+"""
+
+
 def compute_length_factors(params: WeightParams) -> dict[bytes, int]:
     """Return by how much each agreed size raises the bound on its trainer's updates, in 1e-6 (AGG-W10).
 

@@ -263,10 +263,7 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         if item.is_scored:
             entry = trainers[item.trainer]
             scored_height = height if body.passes else entry.last_scored_height
-            first = header.norm if entry.last_norm is None else entry.first_norm
-            trainers[item.trainer] = replace(
-                entry, last_scored_height=scored_height, first_norm=first, last_norm=header.norm
-            )
+            trainers[item.trainer] = replace(entry, last_scored_height=scored_height, last_norm=header.norm)
         if item.reason is Reason.ACCEPTED:
             trainers[item.trainer] = replace(
                 trainers[item.trainer],

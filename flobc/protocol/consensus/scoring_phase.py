@@ -3,7 +3,7 @@
 **Theory of operation.** When a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
 each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
 ``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass
-too, the block takes no step. ``joint_scoring.py`` turns the last pass's scores into evidence for the trust policy, and
+too, the block takes no step. ``joint_scoring.py`` turns the passes' scores into evidence for the trust policy, and
 so into the weights of later rounds.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
@@ -170,7 +170,7 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
 
 
 def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
-    """Return the evidence of a round whose last pass has ended, by the position of the decision (JOINT-7)."""
+    """Return the sum of the evidence in a finished round's passes, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
     indices = updates.scored
     decisions = [updates.decisions[index] for index in indices]
@@ -178,19 +178,22 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
     trainers = {item.trainer for item in decisions}
     established = select_established(state, trainers)
-    measurements = scoring.current.measurements.values()
-    evidence = compute_evidence(
-        [own.scores for own in measurements],
-        lengths=lengths,
-        weights=[item.weight for item in decisions],
-        trust=[state.core.trust.entries[item.trainer].trust for item in decisions],
-        is_established=[item.trainer in established for item in decisions],
-        active=len(select_established(state, trainers.union(get_active_trainers(state)))),
-        doubted=count_doubted(len(state.validators)),
-        progress=[compute_progress(own) for own in measurements],
-        lone_validator=state.params.scoring.lone_validator_ppm,
-    )
-    return dict(zip(indices, evidence, strict=True))
+    # A refused step shows best who overshoots, and the short step after it hides them.
+    by_pass = [
+        compute_evidence(
+            [own.scores for own in done.measurements.values()],
+            lengths=lengths,
+            weights=[item.weight for item in decisions],
+            trust=[state.core.trust.entries[item.trainer].trust for item in decisions],
+            is_established=[item.trainer in established for item in decisions],
+            active=len(select_established(state, trainers.union(get_active_trainers(state)))),
+            doubted=count_doubted(len(state.validators)),
+            progress=[compute_progress(own) for own in done.measurements.values()],
+            lone_validator=state.params.scoring.lone_validator_ppm,
+        )
+        for done in scoring.body.passes
+    ]
+    return {index: sum(evidence) for index, *evidence in zip(indices, *by_pass, strict=True)}
 
 
 def _record_scores(state: ChainState, body: Body) -> Body:

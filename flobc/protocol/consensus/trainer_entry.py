@@ -15,8 +15,8 @@ class TrainerEntry:
     ``last_used_base`` is the base height of the trainer's newest update that was used in a model. It is -1 if there is
     no such update. ``updates`` is how many updates the trainer has published (PRIV-16). ``num_examples`` is its last
     claim, or 0. ``last_scored_height`` is the last block in which joint scoring judged one of its updates.
-    ``first_norm`` and ``last_norm`` are the norms of its first and last scored update, in 2^-24. ``missed`` counts the
-    rounds in a row for which it was drawn and which it missed, up to ``liveness_rounds`` (SYNC-18).
+    ``last_norm`` is the norm of its last scored update, in 2^-24. ``missed`` counts the rounds in a row for which it
+    was drawn and which it missed, up to ``liveness_rounds`` (SYNC-18).
 
     These fields say whether it takes part (SYNC-21 to SYNC-25):
 
@@ -33,7 +33,6 @@ class TrainerEntry:
     num_examples: U64 = 0
     updates: U32 = 0
     last_scored_height: U64 | None = None
-    first_norm: U64 = 0
     last_norm: U64 | None = None
     missed: U32 = 0
     status: Status = Status.PRESENT

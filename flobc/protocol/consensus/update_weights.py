@@ -8,11 +8,14 @@ from dataclasses import replace
 from flobc.protocol.blocks import FACTOR_ONE, Body, Decision, Reason
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
-from flobc.protocol.trust import Standing, compute_length_factors, compute_weights, get_agreed_sizes
+from flobc.protocol.trust import (
+    KNOWN_TO_DIFFER_FACTOR,
+    Standing,
+    compute_length_factors,
+    compute_weights,
+    get_agreed_sizes,
+)
 from flobc.protocol.trust_policies import effective_trust
-
-FIRST_NORM_DIVISOR = 4
-"""The usual norm stays above this part of the first. With a half, attackers that overshoot cost 1 to 2 points more."""
 
 
 def weigh(state: ChainState, body: Body) -> Body:
@@ -48,18 +51,16 @@ def weigh(state: ChainState, body: Body) -> Body:
     )
 
 
-def _find_usual_norms(state: ChainState, body: Body) -> tuple[int, int]:
-    """Return the median norms of the trainers' newest and first updates, or 0 if lengths are not limited (AGG-W10)."""
+def _find_usual_norm(state: ChainState, body: Body) -> int:
+    """Return the median norm with which a round's updates are compared, or 0 if lengths are not limited (AGG-W10)."""
     pairs = zip(body.decisions, body.headers, strict=True)
     scored = {item.trainer: header.norm for item, header in pairs if item.is_scored}
     if not state.params.aggregation.norm_factor_ppm or not scored:
-        return 0, 0
+        return 0
     # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
     last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
     known = {key: norm for key, norm in last.items() if norm is not None} | scored
-    established = select_established(state, set(known))
-    firsts = [state.core.trainers[key].first_norm for key in established]
-    return compute_lower_median([known[key] for key in established]), compute_lower_median(firsts)
+    return compute_lower_median([known[key] for key in select_established(state, set(known))])
 
 
 def clip(state: ChainState, body: Body) -> Body:
@@ -68,15 +69,13 @@ def clip(state: ChainState, body: Body) -> Body:
     Neither claims nor weights enter the bound, so a trainer cannot raise it by what it says.
     """
     factor = state.params.aggregation.norm_factor_ppm
-    newest, first = _find_usual_norms(state, body)
+    median = _find_usual_norm(state, body)
     by_size = compute_length_factors(state.params.weights)
     decisions = []
     for item, header in zip(body.decisions, body.headers, strict=True):
-        # Updates vanish once the model fits their trainers' data, and a site with other data would then not be learnt.
-        median = max(
-            newest, first if item.trainer in state.params.scoring.known_to_differ else first // FIRST_NORM_DIVISOR
-        )
         bound = median * factor * by_size.get(item.trainer, PPM) // PPM**2
+        if item.trainer in state.params.scoring.known_to_differ:
+            bound *= KNOWN_TO_DIFFER_FACTOR
         is_long = item.is_scored and 0 < bound < header.norm
         decisions.append(replace(item, clip=bound * FACTOR_ONE // header.norm) if is_long else item)
     return set_decisions(body, decisions)
