@@ -13,7 +13,7 @@ from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
 from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams, set_known_to_differ
+from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, Publish, RunTimer
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
@@ -262,19 +262,6 @@ def test_trainers_that_miss_a_round_count_for_the_median_norm():
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 6
 
 
-@pytest.mark.parametrize(("marked", "last"), [(0, 4), (1, 16)])
-def test_the_bound_on_lengths_keeps_a_part_of_the_first_one_and_all_for_a_site_known_to_differ(marked, last):
-    """AGG-W10: the model comes to fit two of three sites. In between, the bound follows their longer updates."""
-    key = Chain(trainers=3).trainers[marked].public_key
-    chain = Chain(trainers=3, params=set_known_to_differ(build_joint_params(norm_factor_ppm=2 * PPM), [key]))
-    clips = []
-    for usual in (1_000, 2_000, 10, 10):
-        chain.fix_updates(*(chain.update(at, norm=usual if at else 8_000) for at in range(3)))
-        finish(chain)
-        clips.append(get_decision(chain, 0).clip)
-    assert clips == [FACTOR_ONE // divisor for divisor in (4, 2, last, last)]
-
-
 def test_a_harmful_trainer_loses_weight_in_the_next_round_and_all_of_it_in_the_third():
     """JOINT-2, JOINT-9, JOINT-10, TRUST-20, AGG-W3: evidence adds no pass."""
     chain = start(min_total_weight_ppm=1_000_000)
@@ -286,14 +273,14 @@ def test_a_harmful_trainer_loses_weight_in_the_next_round_and_all_of_it_in_the_t
     assert {item.weight for item in chain.blocks[-1].accepted} == {WEIGHT_ONE // 4}
 
 
-def test_only_the_last_pass_gives_evidence_and_no_pass_changes_a_weight():
-    """JOINT-9."""
+def test_each_pass_gives_evidence_and_no_pass_changes_a_weight():
+    """JOINT-2, JOINT-7: a good score for the short step does not make up for the refused ones."""
     chain = start()
     for _ in range(2):
         chain.assess({0: -0.1, 1: HARMFUL}, model=REFUSED)
     assert [item.weights for item in finish(chain, {0: -0.1}).body.passes] == [(WEIGHT_ONE // 5,) * 5] * 3
-    assert chain.trust(0) == 3 * INITIAL_TRUST // 4
-    assert chain.trust(1) == chain.trust(2)
+    assert chain.trust(0) == INITIAL_TRUST // 4
+    assert chain.trust(1) == FLOOR
 
 
 def test_any_harm_costs_trust():
@@ -460,19 +447,19 @@ def test_a_step_needs_more_than_a_third_of_the_validators(validators, approving,
     assert finish(chain).header.backstop is (Backstop.NONE if is_enough else Backstop.SHORT_STEP)
 
 
-def test_trainers_that_keep_cancelling_steps_use_up_their_reserve_of_trust():
+def test_one_cancelled_step_takes_a_whole_reserve_of_trust():
     """JOINT-9, TRUST-20: a round without a step gives evidence too."""
     chain = start(9)
     finish(chain)
     for _ in range(3):
         play(chain)
     assert chain.trust(0) == chain.state.params.trust.cap
-    for _ in range(5):
+    for _ in range(2):
         chain.fix_updates()
         while (scoring := chain.state.scoring) is not None:
             chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
         chain.commit()
-    assert [block.header.backstop for block in chain.blocks[-5:]] == [Backstop.NO_STEP] * 4 + [Backstop.SHORT_STEP]
+    assert [block.header.backstop for block in chain.blocks[-2:]] == [Backstop.NO_STEP, Backstop.SHORT_STEP]
     assert list_reasons(chain.blocks[-1]) == ["LOW_TRUST"] * 3 + ["ACCEPTED"] * 6
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from flobc.chain.influence_bounds import compute_influence
 from flobc.chain.reconfiguration import Changes, build_plan, describe_plan
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
@@ -44,7 +45,14 @@ def test_low_scores_cost_no_weight_but_the_length_is_bounded():
     known, unknown, usual = (decisions[key] for key in KEYS[:3])
     assert known.weight == usual.weight > unknown.weight == 0
     assert known.score == unknown.score < 0
-    assert known.clip == FACTOR_ONE // 4
+    assert known.clip == FACTOR_ONE // 2
+
+
+def test_the_stated_influence_has_the_wider_bound():
+    """AGG-W10, AGG-W11."""
+    params = start().state.params
+    plain = compute_influence(set_known_to_differ(params, []), KEYS, 1)
+    assert compute_influence(params, KEYS, 1) == (plain.share, 2 * plain.step)
 
 
 def test_a_fault_costs_trust_and_lost_trust_returns():
