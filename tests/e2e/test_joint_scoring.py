@@ -171,7 +171,7 @@ def test_one_lying_validator_and_a_minority_of_trainers_do_not_stop_learning(tmp
     """JOINT-5, JOINT-7, JOINT-8."""
     blocks = simulate_blocks(
         tmp_path,
-        "run: {trainers: 7, validators: 4, rounds: 5, sync: bsp}\n"
+        "run: {trainers: 7, validators: 4, rounds: 6, sync: bsp}\n"
         "training: {learning_rate: 0.05}\n"  # once the model has converged, a flipped update does no harm
         f"attacks: {{trainers: ['sign_flip:factor=4@0.3'], validators: ['{attack}@0.25']}}",
     )
