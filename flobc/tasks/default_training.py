@@ -28,7 +28,9 @@ def suggest_training(*, is_table: bool) -> dict[str, Any]:
     return {
         "rounds": 50 if is_table else 100,  # with more, small tables overfit; with fewer, images stay below pooled data
         "schedule": "linear",  # or the last model depends on the last batches, by several points at one site
-        "max_regression": "10%",  # a site's loss varies so much; at 1 %, restarts of the momentum cost up to 3 points
+        # The loss of images varies so much: at 1 %, restarts of the momentum cost up to 3 points. A table's does not,
+        # and with 10 % a hostile site tripled it in 25 rounds.
+        "max_regression": "2%" if is_table else "10%",
         # Updates vanish at sites that the model fits. With 200 %, a site with its own classes lost over 20 points.
         # With 400 %, a hostile site cost 2 to 3 points more than with this value.
         "norm_factor": "300%",
