@@ -189,8 +189,8 @@ def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyVie
     proposal = proposed.proposal
     sites = {name: _find_answer(study, name) for name in proposal.sites}
     own = state.find(proposed.id)
-    if own is not None:
-        sites[proposed.version.get_card(state.key).name] = _describe_own(own)
+    if own is not None and (card := proposed.version.find_card(state.key)):  # a former key may have consented
+        sites[card.name] = _describe_own(own)
     dataset = site.policy.datasets.get(proposal.dataset)
     after = compute_spent_with(state, proposed, dataset.delta) if dataset and not own and study.is_open else None
     return StudyView(

@@ -153,7 +153,7 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
 
 
 def has_forgotten(state: SiteState, board: Board) -> bool:
-    """Return whether the board has a consent of this site that its state lacks, as after a lost disk."""
+    """Return whether the board has a consent of this site that its state lacks, even under a former key."""
     return any(_list_forgotten(state, board))
 
 
@@ -310,7 +310,10 @@ def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[Boa
 
 
 def _find_unpublished(item: Participation, study: BoardStudy, key: bytes) -> Consent | Status | None:
-    name = study.proposed.version.get_card(key).name
+    card = study.proposed.version.find_card(key)
+    if card is None:  # the study knows only the site's former key
+        return None
+    name = card.name
     if name in study.statuses:
         return item.end if study.statuses[name].state == "running" else None
     if item.proof is not None:
@@ -387,9 +390,11 @@ def _list_slots(state: SiteState) -> set[int]:
 
 def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, Consent]]:
     known = {item.study for item in state.participations if item.consent is not None}
+    # A site that loses its disk gets a new key, but keeps its name and its patients.
+    names = {card.name for version in board.federation.versions if (card := version.find_card(state.key))}
     for study in board.studies.values():
-        for record in study.consents.values():
-            if record.site == state.key and study.proposed.id not in known:
+        for name, record in study.consents.items():
+            if name in names and study.proposed.id not in known:
                 yield study.proposed, decode_body(Consent, record)
 
 

@@ -64,6 +64,11 @@ def new(
     with writing(out):
         write_atomically(out, [encode_document(made)])
     names = [card.name for card in made.first.cards]
+    if get_quorum(len(names)) == len(names):
+        console.warn(
+            "With fewer than four members, each change needs all of them. If one key is lost or stolen, no card can "
+            "be replaced again. Back up each site's directory, or add members; a member needs no data set."
+        )
     sizes = "".join(f"The {title}: {shown}. " for title, shown in _show_sizes(made.first))
     hint = (
         f"{sizes}Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the phone. Each "

@@ -111,7 +111,7 @@ def test_invalid_cards_and_ids(flobc):
     assert "is no card" in flobc("federation new f north/secrets.json --kafka k:1", code=2)
     Path("forged.card").write_text(Path("south/south.card").read_text().replace('"south"', '"west"'))
     assert "changed after it was signed" in flobc("federation new f forged.card --kafka k:1", code=2)
-    flobc("federation new f north/north.card south/south.card --kafka k:1")
+    assert "lost or stolen" in flobc("federation new f north/north.card south/south.card --kafka k:1")
     assert "never overwritten" in flobc("federation new f north/north.card --kafka k:1", code=2)
 
 

@@ -13,12 +13,14 @@ from flobc.studies.consent import (
     SiteState,
     compute_spent,
     decline,
+    find_obstacle,
     list_running,
     restore_account,
     settle,
 )
 from flobc.studies.federation import (
     approve_version,
+    build_card,
     build_next_version,
 )
 from flobc.studies.records import Consent, Status, decode_body
@@ -32,6 +34,7 @@ from tests.support.studies import (
     NAMES,
     PARAMS,
     Sites,
+    build_certificate,
     build_proposal,
     build_site,
     sign,
@@ -134,6 +137,26 @@ def test_a_site_without_its_account_waits_for_its_steward():
     sites.states["south"] = restore_account(sites.states["south"], sites.board)
     sites.step()
     assert get_spent(sites.states["south"]) == pytest.approx(4.46, abs=0.01)
+
+
+def test_the_account_survives_a_new_key():
+    """STUDY-10."""
+    sites = Sites(BUDGET)
+    sites.propose(build_proposal("a", noise=NOISE))
+    key = KEYS["stranger"]
+    card = build_card(key, "south", build_certificate(), "south:7000", ["patients"])
+    version = build_next_version(FEDERATION.first, add=[card], remove=["south"])
+    for name in NAMES:
+        if name != "south":
+            sites.publish(sign(name, approve_version(KEYS[name], version)))
+    sites.sites["south"] = build_site("stranger", BUDGET)
+    sites.states["south"] = SiteState(key.public_key, FEDERATION)
+    sites.step()
+    assert "restore the account" in find_obstacle(sites.sites["south"], sites.states["south"], sites.board)
+    sites.states["south"] = restore_account(sites.states["south"], sites.board)
+    sites.step()
+    assert find_obstacle(sites.sites["south"], sites.states["south"], sites.board) is None
+    assert get_spent(sites.states["south"]) == pytest.approx(3.0, abs=0.01)
 
 
 def test_a_board_cannot_bring_back_a_removed_member():
