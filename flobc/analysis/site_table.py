@@ -12,6 +12,7 @@ word, so a liar can hide.
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -41,6 +42,8 @@ _LAG = 1 / 2
 """The model does not fit a site that lacks this part of the others' progress. Small sites lack a third by chance."""
 _LAG_WITH_LOST_SHARE = 1 / 5
 """The same for a site that also loses its share. Chance rarely causes both."""
+_VALIDATED = 1 / 4
+"""Validation examples per example of a site's size, which blocks do not state. By default, it is a fifth to a third."""
 _LONG_UPDATE = 4
 """Times the others' length of a first update. Other classes give up to 3, and inputs ten times too large 6 to 22."""
 _TRAINED_PPM = 500_000
@@ -305,12 +308,15 @@ class SiteTotals:
     def _keeps_lagging(self, validator: str, part: float, weights: Mapping[str, int]) -> bool:
         """Return whether a validator lacks this part of the others' progress, now and in most recent blocks.
 
-        A ratio of losses would not serve, because any ratio occurs by chance near 0. If the others have hardly made
-        progress, twice their loss stands for it, so that ``_LAG`` always requires a loss twice as high as theirs.
+        A ratio of losses alone would not serve, because any ratio occurs by chance near 0. But the others may have
+        made hardly any progress. So ``_LAG`` also requires twice their loss, with a margin of one standard error.
         """
         start = _find_usual(self._baselines, validator)
+        # The losses of single examples vary by about as much as their mean.
+        error = 1 / math.sqrt(_VALIDATED * weights[validator])
+        ratio = (1 + 2 * part) * (1 + error)
         lags = [
-            each.losses[validator] - usual > part * max(start - usual, 2 * abs(usual))
+            each.losses[validator] - usual > max(part * (start - usual), (ratio - 1) * abs(usual))
             for each in self._recent
             if start is not None
             and validator in each.losses

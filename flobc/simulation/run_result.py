@@ -14,6 +14,7 @@ import numpy.typing as npt
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import describe_contribution, describe_range, read_statement
+from flobc.analysis.overfitting import list_overfitting_advice
 from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice
 from flobc.analysis.site_table import SiteTable
 from flobc.chain.offchain_metadata import Annotations, SiteNodes
@@ -274,6 +275,8 @@ class RunResult:
             advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
         else:
             advice += compare_with_shuffled_labels(task, self.vector, self.test_set)
+        if self.best is not None and self.prepared.settings.monitor == "loss":
+            advice += list_overfitting_advice(self.blocks, self.best.height)
         return advice
 
     @property

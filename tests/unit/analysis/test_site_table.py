@@ -99,6 +99,12 @@ def test_tiny_sites_with_lucky_losses_make_no_site_stand_out(size, finding):
     assert totals.build_table(set_sizes(PARAMS, {south.trainer: size}), [*SITES, south], "").rows[3].finding == finding
 
 
+@pytest.mark.parametrize(("size", "loss", "finding"), [(100, 1.8, None), (10_000, 1.8, "misfit"), (100, 2, "misfit")])
+def test_a_loss_from_few_examples_must_be_further_above_the_others(size, loss, finding):
+    figures = build_figures(loss=loss, others=0.8, claim=size, share=size / (size + 200))
+    assert build_table([figures] * 3).rows[2].finding == finding
+
+
 def test_a_site_is_told_of_the_mark_and_the_mark_ends_the_warning():
     blocks = [build_figures(loss=3, share=0.05)] * 3
     (warning,) = list_site_warnings(build_table(blocks))
