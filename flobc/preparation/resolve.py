@@ -256,10 +256,10 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
 def _list_reserved(preset: str, purpose: Purpose) -> set[str]:
     """Return the parameters for which a task's suggestion does not count."""
     reserved = {"schedule"} if purpose == "system" else set()  # it would continue with a rate near 0
-    if preset not in ADAPTABLE:  # it keeps its own rules and length, but must not take privacy away
+    if preset not in ADAPTABLE:  # it keeps its own rules, but must not take privacy away
         reserved |= {name for name, item in PARAMETERS.items() if item.is_of_chain and not name.startswith("dp_")}
-        reserved |= _read_preset(preset).keys() & {"rounds", "schedule"}
-    return reserved
+    # The default training suggests these, but a preset that sets them promises a result that depends on them.
+    return reserved | (_read_preset(preset).keys() & {"rounds", "schedule", "max_regression", "norm_factor"})
 
 
 def _fit_rate_to_optimizer(values: _Values, asked: Given) -> None:

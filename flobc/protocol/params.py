@@ -82,7 +82,8 @@ class ScoringParams:
     max_regression_ppm: U32 = declare(
         10_000,
         "how far a model's loss may lie above that of the last rounds, before the block takes a shorter step or none; "
-        "10% by default if trainers use adam or adamw; 0%: no limit, and the server optimiser never starts again",
+        "10% by default if trainers use adam or adamw, and in the default training without code; "
+        "0%: no limit, and the server optimiser never starts again",
         maximum=_MAX_U32,
         read_if=(when("scoring", "joint"),),
     )
@@ -165,7 +166,10 @@ class AggregationParams:
     )
     # With it, a third of the trainers of equal size cannot pull further than all others together (ADR 43).
     norm_factor_ppm: U32 = declare(
-        2 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
+        2 * PPM,
+        "largest norm of an update, relative to the median norm; 300% in the default training without code; "
+        "0%: no limit",
+        maximum=_MAX_U32,
     )
     norm_cap: U64 = declare(
         0,
@@ -359,7 +363,7 @@ def set_known_to_differ(params: ChainParams, trainers: Iterable[bytes]) -> Chain
 
 
 def is_trust_by_evidence(params: ChainParams) -> bool:
-    """Return whether trust follows the evidence of joint scoring. Only then does ``known_to_differ`` have an effect."""
+    """Return whether trust follows the evidence of joint scoring. Only then does ``known_to_differ`` protect trust."""
     return params.scoring.mode == "joint" and params.trust.policy == "penalty"
 
 

@@ -58,7 +58,8 @@ class SiteOptions:
 
     Args:
         sites: Their number.
-        size_skew: Site k, counted from 1, has a size of about 1 / k ** size_skew.
+        size_skew: Site k, counted from 1, has a size of about 1 / k ** size_skew. With ``differ=labels``, sizes also
+            depend much on the drawn mixes. With ``differ=classes``, the last site always has a fifth of the examples.
         differ: ``nothing``; ``labels``: each site has its own mix; ``classes``: the last site has two classes that no
             other has; ``inputs``: its images are rotated; ``outcome``: the label says whether an example has one
             class in ten, whose frequency differs by site. Half of the test examples then have this outcome.

@@ -90,6 +90,30 @@ def test_rounds_rate_and_end_of_the_schedule(asked, wanted):
     assert (settings.rounds, settings.training.learning_rate, settings.training.schedule_rounds) == wanted
 
 
+@pytest.mark.parametrize(
+    ("asked", "percents"),
+    [
+        ({}, (300, 10)),
+        ({"scoring": "joint"}, (300, 10)),
+        ({"optimizer": "adam"}, (300, 10)),
+        ({"norm_factor": "150%"}, (150, 10)),
+        ({"scoring": "alone"}, (1600, None)),
+        ({"scoring": "none"}, (0, None)),
+        ({"preset": "fedavg"}, (0, None)),
+        ({"preset": "paper"}, (400, None)),
+        ({"preset": "exact"}, (0, 0)),
+        ({"preset": "flower"}, (0, 0)),
+        ({"preset": "flower", "optimizer": "adam"}, (0, 0)),
+        ({"task": f"{TASK}&schema=s.json", "dp_epsilon": 3}, (200, 1)),
+    ],
+)
+def test_other_rules_keep_their_own_limits_on_length_and_loss(asked, percents):
+    """AGG-W10, JOINT-8."""
+    params = resolve(read_values({"task": TASK, **asked})).settings.params
+    regression = params.scoring.max_regression_ppm / 10_000 if params.scoring.mode == "joint" else None
+    assert (params.aggregation.norm_factor_ppm / 10_000, regression) == percents
+
+
 def test_a_system_keeps_its_rate():
     assert resolve({"task": TASK}, purpose="system").settings.training.schedule == "constant"
 
@@ -113,8 +137,9 @@ def test_a_run_whose_rate_follows_from_the_model_is_recognised_and_extended(capl
     fresh, task = resolve(read_values({"task": TASK, "rounds": 1, **options}))
     assert is_same_run(first.settings, fresh, task, first.genesis.model)
     run(task=get_task(TASK), rounds=3, directory="run", **options)
-    training = resolve({"rounds": 6}, directory=Path("run")).settings.training
-    assert (training.learning_rate, training.schedule_rounds) == (0.05, 6)
+    resumed = resolve({"rounds": 6}, directory=Path("run")).settings
+    assert (resumed.training.learning_rate, resumed.training.schedule_rounds) == (0.05, 6)
+    assert resumed.params.aggregation.norm_factor_ppm == 3_000_000
     assert "own optimizer" not in caplog.text
 
 
