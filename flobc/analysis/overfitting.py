@@ -23,7 +23,7 @@ def list_overfitting_advice(blocks: Sequence[Block], best_height: int) -> list[s
     []
     """
     child = next((block for block in blocks if block.height == best_height + 1), None)
-    if child is None:
+    if child is None or not best_height:  # a model that never improved has another problem than overfitting
         return []
     compared = (blocks[0], child, blocks[-1])
     first, best, last = (block.header.loss for block in compared)

@@ -36,3 +36,8 @@ def test_the_median_and_the_mean_must_rise_clearly(losses, is_joint, is_advised)
     advice = list_overfitting_advice(blocks, best_height=1)
     assert len(advice) == is_advised
     assert all("from 0.2000 at height 1 to 0.3000 at height 2" in text and "--height best" in text for text in advice)
+
+
+def test_a_model_that_never_improved_does_not_overfit():
+    blocks = [build_block(height, [height], is_joint=True) for height in (1, 2)]
+    assert list_overfitting_advice(blocks, best_height=0) == []
