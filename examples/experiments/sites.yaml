@@ -16,9 +16,11 @@ notes:
     knows the other eight. In other-inputs, the smallest site's images are rotated. In rare-outcome, one example in ten
     is positive, but half of the test examples are.
   - >
-    Chains run for the default 50 or 100 rounds and deliver their last model. Pooled training and the sites alone take three times as many
-    steps, and keep the model with the lowest validation loss. A site alone is tested only on its own kind of data, which
-    is easy if it has few classes.
+    Chains run for the default 50 or 100 rounds and deliver their last model. Pooled training and the sites alone take
+    three times one site's steps, and keep the model with the lowest validation loss. In single runs, four times as many
+    gave pooled training up to 1.4 points more, and 6 at the table's rotated site. A site alone is tested only on its own
+    kind of data, which is easy if it has few classes. The training fedavg-momentum has the default's server momentum, so
+    it shows what scores and bounds cost.
 simulation:
   run: {encryption: false}
 parts:
@@ -37,12 +39,12 @@ parts:
           - {name: other-inputs, simulation: {run: {task: "digits:differ=inputs"}}}
           - {name: rare-outcome, simulation: {run: {task: "digits:differ=outcome"}}}
           - {name: trained-model, simulation: {run: {task: "digits:differ=classes,trained=true"}}}
-      - &training
-        name: training
+      - name: training
         points:
           - {name: pooled, centralised: best}
           - {name: default}
           - {name: fedavg, simulation: {run: {preset: fedavg}}}
+          - {name: fedavg-momentum, simulation: {run: {preset: fedavg, server_optimizer: nesterov}}}
           - {name: alone, centralised: per_site}
     measures: &measures [final_accuracy, worst_site_accuracy, warned]
     charts: &charts
@@ -97,7 +99,12 @@ parts:
           - {name: other-inputs, simulation: {run: {task: "fashion-mnist:differ=inputs"}}}
           - {name: rare-outcome, simulation: {run: {task: "fashion-mnist:differ=outcome"}}}
           - {name: trained-model, simulation: {run: {task: "fashion-mnist:differ=classes,trained=true"}}}
-      - *training
+      - name: training
+        points:
+          - {name: pooled, centralised: best}
+          - {name: default}
+          - {name: fedavg, simulation: {run: {preset: fedavg}}}
+          - {name: alone, centralised: per_site}
     measures: *measures
     charts: *charts
 paper:

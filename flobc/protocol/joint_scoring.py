@@ -145,9 +145,9 @@ def compute_evidence(
     common = median_low(progress)
     for index in lone:
         # A true minority costs the others more as the loss falls, about with the square of the progress. So a liar's
-        # accomplices cannot hold a model near a constant answer. Among a few sites, all updates can be lone and none
+        # accomplices get no budget for a model that only guesses. Among a few sites, all updates can be lone and none
         # gains. There, the model fits an honest site's data, but not data with a mistake.
-        _, own = max((row[index], value) for row, value in zip(rows, progress, strict=True))
+        own = max(value for row, value in zip(rows, progress, strict=True) if row[index] >= PPM)
         allowed = max(gained * common**2, weights[index] * SITE_HARM * min(own, common) ** 2)
         if budget := allowed * lone_validator // PPM**3:
             # The steepest evidence keeps the recovery of trust (TRUST-20) from holding the cost far above the budget.

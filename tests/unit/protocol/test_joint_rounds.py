@@ -10,7 +10,7 @@ from flobc.errors import UsageError
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, find_body_defect
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
-from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
+from flobc.protocol.joint_scoring import MAX_PASSES, compute_evidence, compute_limit, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
@@ -637,3 +637,11 @@ def test_a_node_that_starts_from_a_checkpoint_reaches_the_same_state():
     for checkpoint in (keeper.newest, keeper.last):
         *_, last = fold_log(resume(chain.genesis, checkpoint), chain.log[checkpoint.offset :])
         assert fingerprint(last.after) == fingerprint(chain.state)
+
+
+def test_a_liar_cannot_take_a_sites_budget_by_praising_it():
+    """JOINT-7: the last of seven validators gives the highest score, and reports no progress."""
+    scores = [[-1, 1, 0]] * 5 + [[1, 1, 0], [9, 1, 0]]
+    shared = {"lengths": [1] * 3, "weights": [9, 1, 1], "is_established": [True] * 3, "active": 3, "doubted": 2}
+    evidence = compute_evidence(scores, trust=[PPM] * 3, progress=[PPM] * 6 + [0], lone_validator=PPM, **shared)
+    assert evidence[0] == 0
