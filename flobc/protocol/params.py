@@ -82,7 +82,7 @@ class ScoringParams:
     max_regression_ppm: U32 = declare(
         10_000,
         "how far a model's loss may lie above that of the last rounds, before the block takes a shorter step or none; "
-        "10% by default if trainers use adam or adamw, and in the default training without code; "
+        "10% by default if trainers use adam or adamw; without code, 2% for a table and otherwise 10%; "
         "0%: no limit, and the server optimiser never starts again",
         maximum=_MAX_U32,
         read_if=(when("scoring", "joint"),),

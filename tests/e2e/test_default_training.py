@@ -93,10 +93,10 @@ def test_rounds_rate_and_end_of_the_schedule(asked, wanted):
 @pytest.mark.parametrize(
     ("asked", "percents"),
     [
-        ({}, (300, 10)),
-        ({"scoring": "joint"}, (300, 10)),
-        ({"optimizer": "adam"}, (300, 10)),
-        ({"norm_factor": "150%"}, (150, 10)),
+        ({}, (300, 2)),
+        ({"scoring": "joint"}, (300, 2)),
+        ({"optimizer": "adam"}, (300, 2)),
+        ({"norm_factor": "150%"}, (150, 2)),
         ({"scoring": "alone"}, (1600, None)),
         ({"scoring": "none"}, (0, None)),
         ({"preset": "fedavg"}, (0, None)),
