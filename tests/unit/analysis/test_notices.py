@@ -42,6 +42,8 @@ from tests.support.waiting import PATIENCE_S
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
 ROUNDS = 6
+# This task converges in three rounds. The default bound would then make an attacker harmless before it is left out.
+WIDE_BOUND = {**OPTIONS, "norm_factor": "400%"}
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +54,7 @@ def honest() -> RunResult:
 @pytest.fixture(scope="module")
 def attacked(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     directory = tmp_path_factory.mktemp("notices") / "run"
-    return run(directory=directory, rounds=ROUNDS, attack="label_flip@0.17", **OPTIONS)
+    return run(directory=directory, rounds=ROUNDS, attack="label_flip@0.17", **WIDE_BOUND)
 
 
 class NotingMeter(Meter):
@@ -254,7 +256,7 @@ def test_a_claim_far_above_what_counts_gets_one_notice(honest, claim, weight_by,
 
 
 def test_a_large_claim_is_told_beside_another_notice_of_its_trainer(tmp_path, caplog) -> None:
-    result = run(directory=tmp_path / "run", rounds=ROUNDS, attack="label_flip:claim=3@0.17", **OPTIONS)
+    result = run(directory=tmp_path / "run", rounds=ROUNDS, attack="label_flip:claim=3@0.17", **WIDE_BOUND)
     messages = [row["message"] for row in result.notices]
     assert [row["kind"] for row in result.notices] == ["left_out", "large_claim"]
     assert messages[1].startswith("The size that trainer 5 claims, ")

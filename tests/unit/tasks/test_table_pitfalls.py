@@ -301,7 +301,7 @@ def test_each_site_gets_its_own_results(tmp_path, capsys):
     write(tmp_path / "sites" / "south.csv", x=np.sign(NOISE[:50]), y=NOISE[:50] < 0)
     write(tmp_path / "sites" / "west.csv", x=[1] * 50, y=[True] * 50)
     assert run(tmp_path / "sites", "--trainers", "1", "--steps", "60") == 0
-    titles, *rows = (line.split() for line in capsys.readouterr().out.splitlines()[-4:])
+    titles, *rows = (line.split() for line in capsys.readouterr().out.splitlines()[-6:-2])
     assert titles == ["site", "test", "examples", "loss", "accuracy", "roc_auc", "average_precision"]
     expected = [("north.csv", "1.0000", "1.0000"), ("south.csv", "0.0000", "0.0000"), ("west.csv", "1.0000", "-")]
     assert [(row[0], row[3], row[4]) for row in rows] == expected
