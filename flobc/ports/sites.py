@@ -18,11 +18,13 @@ INPUT is read-only, and WORK must survive restarts. DATA holds the data sets, as
 starts a Redis unless ``FLOBC_REDIS`` is set. With ``FLOBC_METRICS=HOST:PORT``, the ledger, the trainer and the
 validator serve metrics on PORT, PORT + 1 and PORT + 2. SIGTERM stops it.
 """
+JOB = "flobc_site.job"
+"""The program of a job: ``python -m JOB INPUT WORK DATA``. It runs once, writes a file in WORK, and exits with 0."""
 
 
 @dataclass(frozen=True)
 class Assignment:
-    """A study that must run at this site.
+    """A study's nodes, or a job, that must run at this site.
 
     Attributes:
         name: The study's name. It is a valid part of a name in Kubernetes.
@@ -32,6 +34,8 @@ class Assignment:
         datasets: The data that the study may read: the site's path for each folder below DATA. If that path is a file,
             the folder holds it under the folder's name, with the file's suffix.
         has_code: Whether the study brings code of its own.
+        is_job: Whether to run ``JOB`` instead of ``SUPERVISOR``. A job has a name and a folder of its own, and no
+            Redis, slot, port or metrics. ``Runner.stop`` kills it at once.
     """
 
     name: str
@@ -40,6 +44,12 @@ class Assignment:
     port: int | None
     datasets: Mapping[str, str]
     has_code: bool
+    is_job: bool = False
+
+    @property
+    def program(self) -> str:
+        """The module to run."""
+        return JOB if self.is_job else SUPERVISOR
 
 
 class Runner(Protocol):

@@ -20,7 +20,7 @@ from kubernetes.client.exceptions import ApiException
 
 from flobc.adapters.kubernetes.client import SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
 from flobc.errors import UsageError
-from flobc.ports.sites import SUPERVISOR, Assignment
+from flobc.ports.sites import Assignment
 
 STUDY = "flobc/study"
 """The label with a pod's study."""
@@ -174,14 +174,18 @@ class PodRunner:
         pod["metadata"]["labels"][STUDY] = assignment.name
         spec = pod["spec"]
         supervisor = spec["containers"][0]
-        supervisor["command"] = ["python", "-P", "-m", SUPERVISOR, _INPUT, _WORK, _DATA]
+        supervisor["command"] = ["python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
+        if assignment.is_job:
+            # Not 0 s, with which the API forgets a pod before its processes have ended.
+            spec |= {"initContainers": [], "terminationGracePeriodSeconds": 1}
+            supervisor |= {"env": [], "ports": []}
         folder = assignment.folder.relative_to(self._site.root)
         # Never mount a path below `work`: a study could replace it with a link to the site's own files.
         for container in (supervisor, *spec["initContainers"]):
             container["volumeMounts"].append({"name": _SITE_VOLUME, "mountPath": _WORK, "subPath": f"{folder}/work"})
         supervisor["volumeMounts"].append(_mount_read_only(_SITE_VOLUME, f"{folder}/input", _INPUT))
         _add_datasets(spec, {name: self._parse(path) for name, path in assignment.datasets.items()})
-        if assignment.port is None:  # Prometheus would report a missing validator as down
+        if assignment.is_job or assignment.port is None:  # Prometheus would report a missing validator as down
             supervisor["ports"] = [port for port in supervisor["ports"] if port["name"] != "validator"]
         else:
             supervisor["ports"].append({"name": f"slot-{assignment.slot}", "containerPort": assignment.port})

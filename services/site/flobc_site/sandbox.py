@@ -21,7 +21,7 @@ from pathlib import Path
 from flobc.errors import PACKAGES, UsageError
 from flobc.host.cache_directory import get_cache
 from flobc.ops.local.launcher import ONE_THREAD
-from flobc.ports.sites import SUPERVISOR, Assignment
+from flobc.ports.sites import Assignment
 from flobc.site.directory import SiteDirectory
 from flobc.site.study_folder import NODES, StudyFolder, get_node
 from flobc.studies.policy import SitePolicy
@@ -53,6 +53,7 @@ class _Started:
     process: subprocess.Popen[bytes]
     folder: StudyFolder
     is_sandboxed: bool
+    is_job: bool
     kill_at_s: float | None = None
 
 
@@ -135,7 +136,7 @@ class LocalRunner:
         if not is_sandboxed:
             _link_data(base / "data", self._place_data(assignment, base))
         folders = [str(base / name) for name in ("input", "work", "data")]
-        command = [*prefix, sys.executable, "-P", "-m", SUPERVISOR, *folders]
+        command = [*prefix, sys.executable, "-P", "-m", assignment.program, *folders]
         logs = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)
         logs.mkdir(exist_ok=True)
@@ -148,7 +149,7 @@ class LocalRunner:
                 env=_build_environment(base / "work", _INSIDE / "shared" if is_sandboxed else get_cache().parent),
                 start_new_session=True,
             )
-        self._started[assignment.name] = _Started(process, folder, is_sandboxed)
+        self._started[assignment.name] = _Started(process, folder, is_sandboxed, assignment.is_job)
 
     def stop(self, name: str) -> None:
         """See ``Runner``. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
@@ -156,7 +157,7 @@ class LocalRunner:
         if started.kill_at_s is None and started.process.stdin is not None:
             started.kill_at_s = time.monotonic() + _STOP_S
             started.process.stdin.close()
-        elif time.monotonic() > (started.kill_at_s or 0):
+        if started.is_job or time.monotonic() > (started.kill_at_s or 0):
             started.process.kill()
 
     def _resolve(self, path: str) -> Path:
