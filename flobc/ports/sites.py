@@ -80,6 +80,9 @@ class Inbox(Protocol):
     def read_all(self, queue: Queue) -> Mapping[str, bytes]:
         """Return the requests in a queue by name."""
 
+    def find_owner(self, queue: Queue, name: str) -> str | None:
+        """Return the account that has left a request, or None if the system does not record it."""
+
     def remove(self, queue: Queue, name: str) -> None:
         """Remove a request, if it exists."""
 
@@ -92,6 +95,9 @@ class SiteClient(Protocol):
 
     def copy(self, name: str, out: Path) -> None:
         """Copy a file of that folder, which may be large, to ``out``."""
+
+    def get_user(self) -> str:
+        """Return the name of the person who runs the command, or an empty text."""
 
     def submit(self, queue: Queue, name: str, request: bytes) -> None:
         """Leave a request of at most a megabyte. ``name`` consists of letters and digits."""

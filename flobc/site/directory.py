@@ -6,6 +6,7 @@
     DIR/secrets.json          the secret keys          DIR/state.json       consents and the budget's account
     DIR/requests/QUEUE/       what commands ask for    DIR/public/          what commands read, and the results
     DIR/studies/NAME/         a running study          DIR/logs/NAME/       the logs of an ended one
+    DIR/jobs/NAME/            a running check          DIR/models/NAME/     large models that studies start from
 
 The policy and the secrets are also values of the site's Helm chart.
 """
@@ -36,6 +37,9 @@ T = TypeVar("T")
 
 POLICY = "site.yaml"
 SECRETS = "secrets.json"
+RESULTS = "results"
+"""The public folder with the model and the chain of each finished study, by its name."""
+MODEL = "model"
 _POLICY_HEAD = """\
 # The site reads this file again whenever it changes. `flobc docs sites` describes all keys.
 slots: {slots}  # studies at once; each needs one port, counted from the card's
@@ -43,6 +47,7 @@ slots: {slots}  # studies at once; each needs one port, counted from the card's
 _DATASET = """\
   {name}:
     path: {path}
+    # min_patients: 5  # nothing that the site publishes describes fewer
     # epsilon: 8  # the privacy budget of all studies together
     # Standing consent, such as {{code: none, from: [north], min_sites: 3}}. A steward decides about other studies.
     approve: [{rules}]
@@ -67,6 +72,7 @@ class SiteDirectory:
         self.secrets = secrets or self.root / SECRETS
         self.public = self.root / PUBLIC
         self.studies = self.root / "studies"
+        self.jobs = self.root / "jobs"
         self.logs = self.root / "logs"
         self._state = self.root / "state.json"
 
@@ -95,6 +101,10 @@ class SiteDirectory:
     def save_state(self, state: SiteState) -> None:
         """Store the state durably. **Raises** OSError."""
         write_atomically(self._state, [encode_document(state)])
+
+    def list_models(self) -> list[Path]:
+        """Return the folders of the exported models from which a study can start."""
+        return [*self.public.glob(f"{RESULTS}/*/{MODEL}"), *self.root.glob("models/*")]
 
     def _read(self, path: Path) -> bytes:
         try:

@@ -10,25 +10,37 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict
 
 from flobc.analysis.site_table import SiteTable
+from flobc.data.disclosure import FEWEST_PERSONS
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
+from flobc.results.figures import SiteFigures
 from flobc.site.study_folder import Progress
 from flobc.studies.board import Board, BoardStudy
-from flobc.studies.consent import Participation, Site, SiteState, compute_spent, compute_spent_with, find_pause
+from flobc.studies.checks import Finding
+from flobc.studies.consent import (
+    Participation,
+    Site,
+    SiteState,
+    Wait,
+    compute_spent,
+    compute_spent_with,
+    find_pause,
+)
+from flobc.studies.disclosure import release_figures
 from flobc.studies.federation import FederationFile, FederationVersion
 from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy
-from flobc.studies.records import OtherVersion
+from flobc.studies.records import Kind, OtherVersion
 
 OVERVIEW = "overview.json"
 PROPOSALS = "proposals"
 """The folder with each proposal's signed record, by its digest."""
-RESULTS = "results"
-"""The folder with the model and the chain of each finished study, by its name."""
+OUTCOMES = "outcomes"
+"""The folder with each started study's ``OutcomeProof``, by its digest."""
 _STALE_S = 120
 """A running site writes its overview much more often, but may take this long to verify a large model."""
 
-Stage = Literal["proposed", "cancelled", "running", "finished", "failed"]
+Stage = Literal["proposed", "cancelled", "running", "finished", "stopped", "failed"]
 
 
 class _Model(BaseModel):
@@ -49,17 +61,42 @@ _NONE = Answer(state="not invited")
 _BOUND = ("consented", "running", "finished")
 
 
+class CheckView(_Model):
+    """A check's findings, and the number of ``patients`` in the study, which is 0 if an error came first.
+
+    While the study waits, ``figures`` has those that would leave the site, as far as they are known before it.
+    """
+
+    findings: tuple[Finding, ...]
+    patients: int
+    trained: int
+    figures: SiteFigures | None = None
+
+    @property
+    def error(self) -> Finding | None:
+        """The first finding that rules out consent."""
+        return next((item for item in self.findings if item.level == "error"), None)
+
+
 class StudyView(_Model):
     """A study as this site sees it.
 
     Attributes:
-        reason: Why the study was cancelled.
+        reason: Why the study was cancelled or stopped.
         sites: The answer of each invited site. That of this site is from its own state.
         epsilon_after: The data set's epsilon if this site consented, or None without noise or after its answer.
         is_reviewed: Whether a steward of this site has approved the study's code.
         progress: What the study's supervisor reports, or why it failed.
         files: The paths of the results, below the study's folder in ``RESULTS``.
         site_table: The table of sites, from the verified result or else from the supervisor.
+        waits_for: What this site's answer waits for. A running study waits too, if its data set has changed.
+        is_checking: Whether the site is about to try the study on its data, or does so now.
+        check: What the site has found then. It may quote the data.
+        trainers: The sites that train, or before the start those that may.
+        model: The digest of the model that most reports name.
+        reported: The sites whose reports this site has.
+        awaited: The sites that may still report.
+        ignored: Sentences about the reports that have no effect.
     """
 
     digest: bytes
@@ -77,6 +114,16 @@ class StudyView(_Model):
     progress: Progress | None = None
     files: tuple[str, ...] = ()
     site_table: SiteTable | None = None
+    kind: Kind = "training"
+    series: str = ""
+    waits_for: Wait | None = None
+    is_checking: bool = False
+    check: CheckView | None = None
+    trainers: tuple[str, ...] = ()
+    model: bytes | None = None
+    reported: tuple[str, ...] = ()
+    awaited: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
 
     def describe_stage(self) -> str:
         """Return the stage in a few words, with the round if this site knows it."""
@@ -93,6 +140,7 @@ class DatasetView(_Model):
     delta: float
     spent: float | None
     has_standing_consent: bool
+    min_patients: int = FEWEST_PERSONS
 
 
 class PendingChange(_Model):
@@ -140,6 +188,13 @@ class Overview(_Model):
         bound = [study for study in named if study.sites.get(self.name, _NONE).state in _BOUND]
         return (bound or named)[-1] if named else None
 
+    def list_studies(self, name: str) -> list[StudyView]:
+        """Return the study with this name, or else the studies of the series with this name."""
+        if (study := self.find_study(name)) is not None:
+            return [study]
+        folds = [study for study in self.studies if study.series == name and self.find_study(study.name) is study]
+        return [study for study in folds if study.proposer == folds[0].proposer]
+
 
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
     """Return the site's data sets by name."""
@@ -150,6 +205,7 @@ def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
             path=dataset.path,
             budget=dataset.epsilon,
             delta=dataset.delta,
+            min_patients=dataset.min_patients,
             spent=spent if isfinite(spent) else None,
             has_standing_consent=bool(dataset.approve) and find_pause(state, name) is None,
         )
@@ -189,10 +245,12 @@ def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyVie
     proposal = proposed.proposal
     sites = {name: _find_answer(study, name) for name in proposal.sites}
     own = state.find(proposed.id)
-    if own is not None and (card := proposed.version.find_card(state.key)):  # a former key may have consented
+    card = proposed.version.find_card(state.key)
+    if own is not None and card is not None:  # a former key may have consented
         sites[card.name] = _describe_own(own)
     dataset = site.policy.datasets.get(proposal.dataset)
-    after = compute_spent_with(state, proposed, dataset.delta) if dataset and not own and study.is_open else None
+    is_waiting = not own and study.is_open and card is not None and card.name in sites
+    after = compute_spent_with(state, proposed, dataset.delta) if dataset and is_waiting else None
     return StudyView(
         digest=proposed.id,
         name=proposal.name,
@@ -200,12 +258,30 @@ def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyVie
         dataset=proposal.dataset,
         rounds=proposal.rounds,
         stage=_find_stage(study, sites, own),
-        reason=study.cancellation or "",
+        reason=study.stop.reason if study.stop else study.cancellation or "",
         sites=sites,
-        chain=None if study.started is None else get_chain_id(study.started.genesis),
+        chain=get_chain_id(study.started.genesis) if study.started and proposal.rounds else None,
         validators=tuple(study.started.validator_addresses if study.started else ()),
         epsilon_after=after if after is not None and isfinite(after) else None,
         is_reviewed=bool(own and own.approved_code),
+        kind=proposal.kind,
+        series=proposal.series,
+        check=_describe_check(site, proposed, is_waiting=is_waiting),
+        trainers=study.started.trainers if study.started else proposal.trainers,
+    )
+
+
+def _describe_check(site: Site, study: ProposedStudy, *, is_waiting: bool) -> CheckView | None:
+    check = site.checks.get(study.id)
+    if check is None:
+        return None
+    dataset = site.policy.datasets[study.proposal.dataset]
+    figures = check.figures if is_waiting and dataset.epsilon is None and not check.error else None
+    return CheckView(
+        findings=check.findings,
+        patients=check.patients,
+        trained=check.trained,
+        figures=figures and release_figures(figures, dataset, study.proposal),
     )
 
 
@@ -226,6 +302,8 @@ def _describe_own(item: Participation) -> Answer:
 def _find_stage(study: BoardStudy, sites: Mapping[str, Answer], own: Participation | None) -> Stage:
     if study.started is None:
         return "proposed" if study.is_open else "cancelled"
+    if study.stop is not None and not (own and own.finished_s):
+        return "stopped"
     if own is not None and own.proof is not None and (own.end is None or own.finished_s):
         return "finished" if own.finished_s else "running"
     # This site has only the others' word, so one of them is not enough.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flobc.errors import DataError, RemoteProtocolError
+from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError
 from flobc.ports.sites import Queue
 from flobc.protocol.encoding import Digest, decode, encode
 from flobc.studies.federation import FederationVersion
-from flobc.studies.records import Proposal
+from flobc.studies.records import Proposal, Stop
 
 
 @dataclass(frozen=True)
@@ -18,6 +18,20 @@ class Cancel:
 
     study: Digest
     reason: str
+
+
+@dataclass(frozen=True)
+class StartNow:
+    """Start a study of this site with the consents that it has."""
+
+    study: Digest
+
+
+@dataclass(frozen=True)
+class CheckAgain:
+    """Try a study on the site's data again."""
+
+    study: Digest
 
 
 @dataclass(frozen=True)
@@ -42,12 +56,23 @@ class RestoreAccount:
     site: str
 
 
-Request = Proposal | Cancel | Approve | Decline | RestoreAccount | FederationVersion
+Request = Proposal | Cancel | StartNow | Stop | CheckAgain | Approve | Decline | RestoreAccount | FederationVersion
 """A ``FederationVersion`` asks the site to approve it as the next one."""
 
 _KINDS: dict[Queue, tuple[type[Any], ...]] = {
-    "proposals": (Proposal, Cancel),
-    "decisions": (Approve, Decline, RestoreAccount, FederationVersion),
+    "proposals": (Proposal, Cancel, StartNow, Stop),
+    "decisions": (CheckAgain, Approve, Decline, RestoreAccount, FederationVersion),
+}
+_VERBS = {
+    Proposal: "propose",
+    Cancel: "cancel",
+    StartNow: "start",
+    Stop: "stop",
+    CheckAgain: "check",
+    Approve: "approve",
+    Decline: "decline",
+    RestoreAccount: "restore the account",
+    FederationVersion: "approve other members",
 }
 
 
@@ -56,14 +81,32 @@ def get_queue(request: Request) -> Queue:
     return next(queue for queue, kinds in _KINDS.items() if isinstance(request, kinds))
 
 
-def encode_request(request: Request) -> bytes:
-    """Return a request as the name of its kind, a line break, and its canonical encoding."""
-    return f"{type(request).__name__}\n".encode() + encode(request)
+def encode_request(request: Request, user: str = "") -> bytes:
+    """Return a request as a line with its kind and its ``user``, and its canonical encoding."""
+    return " ".join((type(request).__name__, *user.split())).encode() + b"\n" + encode(request)
+
+
+def describe_author(data: bytes, owner: str | None) -> str:
+    """Return who has left a request. The system vouches for its ``owner``, but not for the user that it names.
+
+    >>> describe_author(b"Approve steward", "site")
+    'site, who claims to be steward'
+    """
+    stated = data.partition(b"\n")[0].partition(b" ")[2][:MAX_QUOTED].decode(errors="replace")
+    known = owner or "a user of the queue"
+    return known if stated in ("", owner) or not stated.isprintable() else f"{known}, who claims to be {stated}"
+
+
+def describe_request(request: Request) -> str:
+    """Return what a request asks for, in a few words."""
+    verb = _VERBS[type(request)]
+    return f"{verb}: {request.reason}" if isinstance(request, Cancel | Stop | Decline) else verb
 
 
 def decode_request(queue: Queue, data: bytes) -> Request:
     """Return a request from a queue. **Raises** DataError if it is malformed, or belongs into the other queue."""
-    name, _, body = data.partition(b"\n")
+    line, _, body = data.partition(b"\n")
+    name = line.partition(b" ")[0]
     kind = next((kind for kind in _KINDS[queue] if kind.__name__.encode() == name), None)
     if kind is None:
         raise DataError(f"the queue {queue} takes no such request")

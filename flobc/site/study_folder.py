@@ -7,7 +7,8 @@ there, so the site follows no link out of that folder, and verifies the model th
 
     input/plan.json         what the nodes need to know     work/progress.json   what the supervisor sees
     input/files/SETTING     the file of FLOBC_SETTING       work/result.zip      the model's folder and the chain
-    input/code/             the task's code and schema      work/NODE/           a node's data
+    input/...               the same as a job's             work/measurement.json
+                                                            work/NODE/           a node's data
     input/ROLE.key          the key of a node               work/NODE.log        its log
 """
 
@@ -26,6 +27,7 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, sync_directory
 from flobc.adapters.filesystem.key_files import encode_key
 from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import require_chain_id, verify_chain
@@ -35,19 +37,19 @@ from flobc.model_export.proof import verify_model
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.runtime.credentials import KafkaAccess
-from flobc.site.directory import SiteSecrets
+from flobc.site.directory import MODEL, SiteSecrets
+from flobc.site.job_folder import MAX_FIGURES_BYTES
 from flobc.studies.chain_study import build_annotations
+from flobc.studies.checks import Measurement
 from flobc.studies.consent import compute_trainer_budget, derive_node_seed
 from flobc.studies.documents import encode_document
 from flobc.studies.federation import FederationFile
 from flobc.studies.proof import StartedStudy, build_proof
-from flobc.studies.proposals import SCHEMA
-from flobc.user_code.importing import REQUIREMENTS
 
 PLAN = "plan.json"
 PROGRESS = "progress.json"
 RESULT = "result.zip"
-MODEL = "model"
+MEASUREMENT = "measurement.json"
 CHAIN = "chain.flobc.zip"
 NODES = ("explorer", "trainer", "validator", "ledger", "redis")
 """The processes of a study, in the order in which they are stopped."""
@@ -63,6 +65,7 @@ class Plan(BaseModel):
         validators: The addresses of all validators, as this site reaches them.
         dp_epsilon: The trainer's privacy budget, or None without noise.
         environment: Variables for all nodes.
+        data: The digest of the data set to which the site has consented.
     """
 
     dataset: str
@@ -72,6 +75,7 @@ class Plan(BaseModel):
     validators: tuple[str, ...]
     dp_epsilon: float | None
     environment: dict[str, str]
+    data: str
 
 
 class Progress(BaseModel):
@@ -84,6 +88,7 @@ class Progress(BaseModel):
         problems: Sentences about nodes that do not take part, here or at other sites.
         failure: Why the supervisor ends.
         site_table: The table of sites, at a recent block.
+        has_other_data: Whether the supervisor ends because the data set is not the one in its plan.
     """
 
     height: int | None = None
@@ -92,6 +97,7 @@ class Progress(BaseModel):
     problems: tuple[str, ...] = ()
     failure: str | None = None
     site_table: SiteTable | None = None
+    has_other_data: bool = False
 
 
 def get_node(work: Path, name: str) -> DetachedProcess:
@@ -121,10 +127,13 @@ class StudyFolder:
         keys: SiteSecrets,
         kafka: KafkaAccess,
         environment: Mapping[str, str],
+        data: str,
     ) -> None:
-        """Replace the input of a stopped study. It gets keys of its own, and never the site's signing key."""
+        """Begin the input of a stopped study anew. It gets keys of its own, and never the site's signing key.
+
+        ``data`` is the digest of its data set. ``write_job_input`` adds the task.
+        """
         proposed = study.proposed
-        proposal = proposed.proposal
         own = proposed.version.get_card(keys.identity.public_key)
         cards = [card for card in proposed.version.cards if card.name in study.consents]
         settings, kafka_files = _split_access(kafka)
@@ -136,13 +145,11 @@ class StudyFolder:
             "grpc_key": keys.tls_key.encode(),
             **kafka_files,
         }
-        code = {**proposal.files, SCHEMA: proposal.schema, REQUIREMENTS: "\n".join(proposal.requirements).encode()}
         contents = {
-            PLAN: _build_plan(study, own.name, {**environment, **settings}).model_dump_json(indent=2).encode(),
+            PLAN: _build_plan(study, own.name, {**environment, **settings}, data).model_dump_json(indent=2).encode(),
             "trainer.key": encode_key(derive_node_seed(keys.identity, proposed.id, "trainer")).encode(),
             "validator.key": encode_key(derive_node_seed(keys.identity, proposed.id, "validator")).encode(),
             **{f"files/{name}": content for name, content in files.items()},
-            **{f"code/{name}": content for name, content in code.items()},
         }
         shutil.rmtree(self.input, ignore_errors=True)
         for name, content in contents.items():
@@ -172,12 +179,18 @@ class StudyFolder:
         """Return whether the supervisor has stopped the trainer for good, and exported the model."""
         return (self.work / RESULT).exists()
 
-    def take_result(self, study: StartedStudy, out: Path) -> None:
-        """Copy the model and the chain to ``out``. **Raises** FlobcError unless they are those of the whole study."""
+    def read_measurement(self) -> Measurement:
+        """Return what the supervisor has measured before it wrote the result."""
+        try:
+            return Measurement.model_validate_json(read_regular(self.work / MEASUREMENT, MAX_FIGURES_BYTES) or b"")
+        except (DataError, OSError, ValidationError):
+            return Measurement(failure="The file with the site's figures is missing, damaged or too large.")
+
+    def take_result(self, study: StartedStudy, out: Path) -> bytes:
+        """Copy the model and the chain to ``out``, and return the model's digest. **Raises** like ``verify_result``."""
         try:
             if out.exists():
-                _verify_result(study, out)
-                return
+                return verify_result(study, out)
             with (
                 new_directory(out) as folder,
                 open_regular(self.work / RESULT) as file,
@@ -187,7 +200,7 @@ class StudyFolder:
                 if sum(entry.file_size for entry in archive.infolist()) > os.fstat(file.fileno()).st_size:
                     raise DataError("The study's result is compressed.")
                 archive.extractall(folder)  # it creates no links, and nothing outside the folder
-                _verify_result(study, folder)
+                return verify_result(study, folder)
         except FlobcError:
             raise
         except Exception as error:  # the errors of zipfile for a damaged file have no common class
@@ -207,12 +220,13 @@ class StudyFolder:
 
 
 def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
-    """Return the table of sites for the model that ``take_result`` has stored. **Raises** FlobcError."""
+    """Return the table of sites for the chain that ``take_result`` has stored. **Raises** FlobcError."""
     with closing(open_chain(folder / CHAIN)) as reader:
         return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
 
 
-def _verify_result(study: StartedStudy, folder: Path) -> None:
+def verify_result(study: StartedStudy, folder: Path) -> bytes:
+    """Return the digest of a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
     chain = get_chain_id(study.genesis)
     try:
         height = verify_model(folder / MODEL, chain, study.start.federation).height
@@ -221,11 +235,14 @@ def _verify_result(study: StartedStudy, folder: Path) -> None:
     with closing(open_chain(folder / CHAIN)) as reader:
         require_chain_id(reader.genesis, chain)
         verify_chain(reader, full=False)
-        if min(height, reader.height) != study.proposed.proposal.rounds:
-            raise DataError("The study's result is not that of its last round.")
+        if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
+            raise DataError("The study's chain does not have exactly its rounds.")
+        if height != (best := choose_height(reader)):
+            raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
+        return reader.require_block(height).header.model if height else study.genesis.initial_model
 
 
-def _build_plan(study: StartedStudy, name: str, environment: dict[str, str]) -> Plan:
+def _build_plan(study: StartedStudy, name: str, environment: dict[str, str], data: str) -> Plan:
     addresses = study.validator_addresses
     listen = None
     if name in addresses:
@@ -243,6 +260,7 @@ def _build_plan(study: StartedStudy, name: str, environment: dict[str, str]) -> 
         validators=tuple(addresses.values()),
         dp_epsilon=compute_trainer_budget(study.proposed),
         environment=environment,
+        data=data,
     )
 
 

@@ -1,12 +1,12 @@
 """The board's state, as a pure function of its records (STUDY-7).
 
 Whoever runs the board can drop, repeat and reorder records, differently for each reader. So the board only tells a site
-what there is to decide. What protects the site is in its own state (``site.py``).
+what there is to decide. What protects the site is in its own state (``consent.py``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
@@ -22,11 +22,21 @@ from flobc.studies.records import (
     Consent,
     OtherVersion,
     Proposal,
+    Report,
     Start,
     Status,
+    Stop,
     decode_body,
     find_other_version,
     verify_record,
+)
+from flobc.studies.reports import (
+    STRANGER,
+    IgnoredReport,
+    IgnoredReportError,
+    ReportDefect,
+    find_reported_model,
+    read_report,
 )
 
 MAX_OPEN_PROPOSALS = 8
@@ -45,6 +55,11 @@ class BoardStudy:
     started: StartedStudy | None = None
     cancellation: str | None = None
     """Why the study will never start."""
+    stop: Stop | None = None
+    reports: Mapping[str, Report] = field(default_factory=dict)
+    final: tuple[BoardRecord, ...] = ()
+    """The records of the reports, the final statuses and the stop."""
+    ignored: frozenset[IgnoredReport] = frozenset()
 
     @property
     def is_open(self) -> bool:
@@ -77,6 +92,14 @@ class Board:
         """Return the newest study with this name, or None. Only a cancelled study's name can be used again."""
         return {study.proposed.proposal.name: study for study in self.studies.values()}.get(name)
 
+    def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
+        """Yield the study that delivered this one's first model, the study before that one, and so on."""
+        start = study.proposal.start
+        earlier = self.find_study(start.study) if start else None
+        if earlier is not None and earlier.started is not None:
+            yield earlier.started
+            yield from self.list_earlier(earlier.proposed)
+
 
 def build_board(federation: FederationFile) -> Board:
     """Return the state before the first record. It has the first version, for which the oldest records were made."""
@@ -91,12 +114,16 @@ def apply_record(board: Board, data: bytes) -> Board:
         record = decode(BoardRecord, data)
         is_member = any(version.find_card(record.site) for version in board.federation.versions)
         if not (is_member and verify_record(record, board.federation.id)):
-            return _ignore(board, "forged", "no member signed the record for this federation")
+            return _ignore(
+                _name_report(board, record, "forged"), "forged", "no member signed the record for this federation"
+            )
         if record.digest in board.seen:
             return _ignore(board, "replayed", "the board already has the record")
-        if record.kind not in _KINDS:
+        if record.kind not in (*_KINDS, Report.__name__):
             return _ignore(board, "malformed", "the record is of an unknown kind")
         after = _apply_body(board, record)
+    except IgnoredReportError as error:
+        return _ignore(_name_report(board, record, error.defect), "invalid", str(error))
     except RemoteProtocolError as error:
         return _ignore(board, "malformed", str(error))
     except UsageError as error:
@@ -104,15 +131,21 @@ def apply_record(board: Board, data: bytes) -> Board:
     return replace(after, seen=board.seen | {record.digest}, last_problem=None)
 
 
-def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Status | None:
+def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Stop | None:
     """Return what the proposer publishes once all have answered or the deadline has passed, and otherwise None."""
     proposed = study.proposed
     is_answered = {*study.consents, *study.statuses} >= set(proposed.proposal.sites)
     if not study.is_open or not (is_answered or now_s >= proposed.proposal.deadline_s):
         return None
+    return build_start(study)
+
+
+def build_start(study: BoardStudy) -> Start | Stop:
+    """Return the Start with the consents that the board has now, or the Stop that says why they are too few."""
+    proposed = study.proposed
     records = {name: record for name, record in study.consents.items() if name not in study.statuses}
     if shortage := describe_shortage(proposed, {name: decode_body(Consent, item) for name, item in records.items()}):
-        return Status(proposed.id, "failed", shortage)
+        return Stop(proposed.id, shortage)
     return Start(proposed.id, tuple(sorted(records.values(), key=lambda record: record.site)))
 
 
@@ -120,11 +153,22 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
     if other := find_other_version(record):
         validate_names(other.name)
         return replace(board, other_versions={**board.other_versions, record.digest: other})
-    cls, apply = _KINDS[record.kind]
-    body = decode(cls, record.body)
-    if isinstance(body, Consent | Start | Status) and body.study in board.other_versions:
+    if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
         return board
-    return apply(board, record, body)
+    if record.kind == Report.__name__:
+        return _apply_report(board, record)
+    cls, apply = _KINDS[record.kind]
+    return apply(board, record, decode(cls, record.body))
+
+
+def _name_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Board:
+    """Note an ignored report at its study. There are few names and defects, so no flood can make this list long."""
+    study = board.studies.get(record.study)
+    if record.kind != Report.__name__ or study is None:
+        return board
+    card = study.proposed.version.find_card(record.site)
+    ignored = IgnoredReport(STRANGER if card is None else card.name, defect)
+    return _set_study(board, replace(study, ignored=study.ignored | {ignored}))
 
 
 def _ignore(board: Board, defect: Defect, problem: str) -> Board:
@@ -149,7 +193,20 @@ def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Bo
     require(other is None or other.cancellation, f"there is already a study {proposal.name}")
     waiting = sum(study.is_open and study.proposed.record.site == record.site for study in board.studies.values())
     require(waiting < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {waiting} open proposals")
+    if proposal.start is not None and proposal.start.study:
+        _validate_origin(proposal, board.find_study(proposal.start.study))
     return _set_study(board, BoardStudy(proposed))
+
+
+def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
+    """Check that the named study has delivered the proposal's first model, with the same encoding (STUDY-19)."""
+    require(
+        earlier is not None
+        and earlier.proposed.proposal.rounds
+        and find_reported_model(earlier.reports) == proposal.start_digest
+        and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
+        "the sites of the earlier study have not reported this model",
+    )
 
 
 def _apply_consent(board: Board, record: BoardRecord, consent: Consent) -> Board:
@@ -176,14 +233,36 @@ def _apply_status(board: Board, record: BoardRecord, status: Status) -> Board:
     study = _get_study(board, status.study)
     name = study.proposed.version.get_card(record.site).name
     validate_text("the reason", status.reason)
-    if study.is_open and name == study.proposed.proposer and status.state == "failed":
-        return _set_study(board, replace(study, cancellation=status.reason or f"{name} cancelled it"))
     require(name in study.proposed.proposal.sites, f"{name} is not invited")
     before = study.statuses.get(name)
     require(before is None or before.state == "running" != status.state, f"{name} cannot change its status any more")
     if status.state in ("running", "finished"):
         require(study.started and name in study.started.consents, f"the study has not started with {name}")
-    return _set_study(board, replace(study, statuses={**study.statuses, name: status}))
+    final = study.final if status.state == "running" else (*study.final, record)
+    return _set_study(board, replace(study, statuses={**study.statuses, name: status}, final=final))
+
+
+def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
+    study = _get_study(board, stop.study)
+    validate_text("the reason", stop.reason)
+    require(record.site == study.proposed.record.site, "only its proposer can end a study")
+    require(study.cancellation is None and study.stop is None, "the study has already ended")
+    # Otherwise a proposer could look at the first results, and suppress the others.
+    require(not study.reports, "a site has already reported its results")
+    if study.is_open:
+        return _set_study(board, replace(study, cancellation=stop.reason or f"{study.proposed.proposer} cancelled it"))
+    return _set_study(board, replace(study, stop=stop, final=(*study.final, record)))
+
+
+def _apply_report(board: Board, record: BoardRecord) -> Board:
+    study = _get_study(board, record.study)
+    if study.started is None:
+        raise IgnoredReportError("from a site without a part")
+    report = read_report(study.started, record)
+    name = study.proposed.version.get_card(record.site).name
+    if name in study.reports or (name in study.statuses and study.statuses[name].state != "running"):
+        raise IgnoredReportError("late")
+    return _set_study(board, replace(study, reports={**study.reports, name: report}, final=(*study.final, record)))
 
 
 def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
@@ -210,5 +289,6 @@ _KINDS: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] 
     "Consent": (Consent, _apply_consent),
     "Start": (Start, _apply_start),
     "Status": (Status, _apply_status),
+    "Stop": (Stop, _apply_stop),
     "Change": (Change, _apply_change),
 }

@@ -81,7 +81,11 @@ def build_annotations(study: StartedStudy) -> Annotations:
         federation_id=proposed.record.federation,
         proposer=proposed.proposer,
         dataset=proposal.dataset,
-        members=tuple(SiteNodes(name, item.trainer, item.validator) for name, item in sorted(study.consents.items())),
+        members=tuple(
+            SiteNodes(name, item.trainer, item.validator)
+            for name, item in sorted(study.consents.items())
+            if name in study.trainers
+        ),
         not_taking_part=tuple(name for name in proposal.sites if name not in study.consents),
     )
     return Annotations(study.names, rounds=proposal.rounds, study=summary, sites=summary.members)

@@ -4,12 +4,14 @@
 reserved privacy and the one chain for which the consent was used. The caller stores each new state durably, and only
 then acts: it publishes ``list_unpublished``, and runs nodes for ``list_running``. Keys and records follow from the
 state, so a site that is killed at any point repeats the same bytes.
+
+A consent needs an approval, by a steward or by a rule, and a check of the data. The caller checks ``list_to_check``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from itertools import count
 from math import fsum, inf, sqrt
@@ -22,15 +24,18 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.studies.board import Board, BoardStudy
+from flobc.studies.checks import WITHOUT_VALUES, Check
+from flobc.studies.disclosure import Rows, describe_misfit, may_validate
 from flobc.studies.documents import validate_text
 from flobc.studies.federation import FederationFile
-from flobc.studies.policy import SitePolicy
+from flobc.studies.policy import Rule, SitePolicy
 from flobc.studies.proof import StartedStudy, StudyProof, build_proof, read_proof
 from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import (
     BoardRecord,
     Consent,
     OtherVersion,
+    Report,
     Status,
     decode_body,
     find_other_version,
@@ -44,6 +49,9 @@ MAX_STANDING_S = 14 * 24 * 3600
 SERVE_S = 24 * 3600
 """So long after it has the model, a site still serves it to the others. This too outlasts a night."""
 
+Wait = Literal["steward", "check", "turn"]
+"""What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
+
 
 @dataclass(frozen=True)
 class Participation:
@@ -54,12 +62,17 @@ class Participation:
         updates: The updates that are charged to the data set: all rounds, until ``settle`` knows better.
         expires_s: When the consent expires if it is still unused, in seconds since 1970.
         consent: None if the site declined.
-        is_scored_on: Whether the site's validator reads the data set itself.
+        is_scored_on: Whether figures of the data set leave without noise: a validator's losses, or a report.
         approved_code: The digests of code and schema, and the task's name, if a steward approved the study.
         proof: The Start for which the consent was used.
         end: The site's final status.
         has_crashed: Whether the study failed here because its nodes did.
         finished_s: When the site got the study's model, in seconds since 1970, or 0.
+        has_chain: Whether the study trains, so that it needs a slot.
+        data: The digest of the data set for which the consent holds.
+        patients: The exact number of patients in the study.
+        rows: On which of them the site measures the model.
+        report: What the site publishes at the end.
     """
 
     study: Digest
@@ -75,6 +88,16 @@ class Participation:
     end: Status | None = None
     has_crashed: bool = False
     finished_s: U64 = 0
+    has_chain: bool = True
+    data: str = ""
+    patients: U64 = 0
+    rows: Rows = Rows()
+    report: Report | None = None
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the study uses the data set without noise, so that a report takes no privacy that was promised."""
+        return self.is_scored_on or not self.noise
 
     @property
     def other_version(self) -> OtherVersion | None:
@@ -84,11 +107,19 @@ class Participation:
 
 @dataclass(frozen=True)
 class SiteState:
-    """All that a site must not forget. ``key`` is its public key."""
+    """All that a site must not forget.
+
+    Attributes:
+        key: Its public key.
+        approved: The studies that a steward has approved, and that wait for their check or their turn.
+        pauses: By data set, the study whose check has ended its standing consent. See ``find_pause``.
+    """
 
     key: Key
     federation: FederationFile
     participations: tuple[Participation, ...] = ()
+    approved: tuple[Digest, ...] = ()
+    pauses: dict[str, str] = field(default_factory=dict)
 
     def find(self, study: bytes) -> Participation | None:
         """Return the site's answer to a study, or None."""
@@ -97,11 +128,15 @@ class SiteState:
 
 @dataclass(frozen=True)
 class Site:
-    """A site's signing key and policy. ``runs_code``: it has a sandbox, or its operator does without one."""
+    """A site's signing key and policy, and its recent ``checks`` by study.
+
+    ``runs_code``: it has a sandbox, or its operator does without one.
+    """
 
     identity: Identity
     policy: SitePolicy
     runs_code: bool = True
+    checks: Mapping[bytes, Check] = field(default_factory=dict)
 
 
 def derive_node_seed(identity: Identity, study: bytes, role: Literal["trainer", "validator"]) -> bytes:
@@ -123,7 +158,9 @@ def compute_spent(participations: Iterable[Participation], dataset: str, delta: 
 
 def compute_spent_with(state: SiteState, study: ProposedStudy, delta: float) -> float:
     """Return the epsilon of a study's data set if the site consented to this unanswered study too."""
-    return compute_spent((*state.participations, _reserve(study)), study.proposal.dataset, delta)
+    return compute_spent(
+        (*state.participations, _reserve(study, _get_name(state, study))), study.proposal.dataset, delta
+    )
 
 
 def compute_trainer_budget(study: ProposedStudy) -> float | None:
@@ -141,6 +178,8 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
         return "the site has no sandbox, so it runs only studies without code"
     if any(item.name == study.proposal.name and (item.proof or not item.end) for item in state.participations):
         return f"the site has already taken part in a study {study.proposal.name}"
+    if _get_name(state, study) not in study.proposal.trainers:
+        return None if dataset.epsilon is None else f"{name} has a privacy budget, but a report has no noise"
     budget = compute_trainer_budget(study)
     if budget is None:
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"
@@ -157,11 +196,11 @@ def has_forgotten(state: SiteState, board: Board) -> bool:
     return any(_list_forgotten(state, board))
 
 
-def find_obstacle(site: Site, state: SiteState, board: Board) -> str | None:
-    """Return why the site can consent to nothing at present, or None."""
+def find_obstacle(site: Site, state: SiteState, board: Board, *, needs_slot: bool = True) -> str | None:
+    """Return why the site cannot consent at present, or None."""
     if has_forgotten(state, board):
         return "the board has consents of this site that its account lacks, so a steward must restore the account"
-    if len(_list_slots(state)) >= site.policy.slots:
+    if needs_slot and len(_list_slots(state.participations)) >= site.policy.slots:
         return "the site has no free slot"
     return None
 
@@ -185,14 +224,33 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
             state = _set(state, _end(item, Status(item.study, "failed", str(other))))
         elif item.proof is None and item.end is None:
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
+        elif item.end is None and (listed := board.studies.get(item.study)) and listed.stop:
+            state = _set(state, _end(item, Status(item.study, "withdrawn", "its proposer stopped the study")))
     if has_forgotten(state, board):
         return state
-    for study in list_unanswered(state, board, now_s):
+    unanswered = list_unanswered(state, board, now_s)
+    for study in unanswered:
         if refusal := find_refusal(site, state, study):
             state = decline(state, study, refusal)
-        elif _has_standing_consent(site, state, study, now_s) and not find_obstacle(site, state, board):
-            state = _set(state, _build_participation(site, state, study))
-    return state
+        elif study.id in site.checks and _has_its_turn(state, board, study):
+            state = _answer(site, state, board, study, now_s)
+    return _use_approvals(site, state, board, {study.id for study in unanswered})
+
+
+def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
+    """Return the studies that need a check. Foreign code runs only once it is approved (STUDY-18)."""
+    waiting = [
+        study
+        for study in list_unanswered(state, board, now_s)
+        if _has_its_turn(state, board, study)
+        and not find_refusal(site, state, study)
+        and (not study.has_foreign_code or study.id in state.approved or _list_rules(site, state, board, study, now_s))
+    ]
+    running = (item for item in state.participations if item.proof and not item.end and item.study in board.studies)
+    again = [
+        board.studies[item.study].proposed for item in running if item.study in state.approved or not item.has_chain
+    ]
+    return again + waiting
 
 
 def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: int) -> SiteState:
@@ -202,9 +260,79 @@ def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: 
     study = next((item for item in list_unanswered(state, board, now_s) if item.id == study_id), None)
     if study is None:
         raise DataError(f"no study with the digest {study_id.hex()[:12]} waits for this site's answer")
-    if problem := find_refusal(site, state, study) or find_obstacle(site, state, board):
+    needs_slot = bool(study.proposal.rounds) and _has_its_turn(state, board, study)
+    if problem := find_refusal(site, state, study) or find_obstacle(site, state, board, needs_slot=needs_slot):
         raise DataError(problem)
-    return _set(state, replace(_build_participation(site, state, study), approved_code=_name_code(study)))
+    return approve_data(state, study_id)
+
+
+def approve_data(state: SiteState, study_id: bytes) -> SiteState:
+    """Return the state in which a study may use the data that passes its next check, also if it has started."""
+    return replace(state, approved=tuple(dict.fromkeys((*state.approved, study_id))))
+
+
+def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> Wait:
+    """Return what an unanswered study waits for at this site."""
+    check = site.checks.get(study.id)
+    rules = _list_rules(site, state, board, study, now_s)
+    if study.id not in state.approved and not (rules and (check is None or _accepts(rules, check, state, study))):
+        return "steward"
+    return "check" if check is None and _has_its_turn(state, board, study) else "turn"
+
+
+def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> SiteState:
+    """Return the state after the check of an unanswered study."""
+    check = site.checks[study.id]
+    dataset = study.proposal.dataset
+    is_free = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
+    if study.id in state.approved:
+        if check.error or not is_free:  # the steward can mend an error, and approve again
+            return state
+        state = replace(state, pauses={name: cause for name, cause in state.pauses.items() if name != dataset})
+        return _set(state, replace(_build_participation(site, state, board, study), approved_code=_name_code(study)))
+    rules = _list_rules(site, state, board, study, now_s)
+    if rules and any(item.topic not in WITHOUT_VALUES for item in check.doubts):
+        state = replace(state, pauses={**state.pauses, dataset: study.proposal.name})
+    if rules and check.error:
+        return decline(state, study, describe_misfit(check.error))
+    if is_free and _accepts(rules, check, state, study):
+        return _set(state, _build_participation(site, state, board, study))
+    return state
+
+
+def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[bytes]) -> SiteState:
+    """Return the state in which approved data has replaced changed data, and only pending approvals remain."""
+    pending = []
+    for study in state.approved:
+        item = state.find(study)
+        check = site.checks.get(study)
+        is_open = study in unanswered if item is None else item.end is None
+        if not is_open or (check is not None and check.error):
+            continue
+        if item is None or check is None or study not in board.studies:
+            pending.append(study)
+        elif item.consent and item.consent.validator and not may_validate(site.policy.datasets[item.dataset], check):
+            state = _set(state, _end(item, Status(study, "failed", "its data changed, so it cannot validate any more")))
+        else:
+            rows = choose_rows(state, board, board.studies[study].proposed, check.data)
+            state = _set(state, replace(item, data=check.data, patients=check.patients, rows=rows))
+    return replace(state, approved=tuple(pending))
+
+
+def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
+    """Return whether the earlier studies of its series have ended here.
+
+    Sites that filled their slots with different studies of a series would wait for each other.
+    """
+    series = (study.proposal.series, study.proposer)
+    for other in board.studies.values() if study.proposal.series else ():
+        if other.proposed.id == study.id:
+            break
+        item = state.find(other.proposed.id)
+        is_pending = other.is_open if item is None else item.end is None
+        if is_pending and (other.proposed.proposal.series, other.proposed.proposer) == series:
+            return False
+    return True
 
 
 def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
@@ -212,7 +340,7 @@ def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
 
     **Raises** DataError if the reason is not one line.
     """
-    item = state.find(study.id) or _reserve(study)
+    item = state.find(study.id) or _reserve(study, _get_name(state, study))
     state = _set(state, _end(item, Status(study.id, "withdrawn" if item.consent else "declined", reason)))
     for other in state.participations if item.consent else ():
         if (other.dataset, other.approved_code) == (item.dataset, _name_code(study)):
@@ -234,10 +362,27 @@ def settle(state: SiteState, end: Status, published: int | None) -> SiteState:
     return _set(state, replace(_end(item, end), updates=item.updates if published is None else published))
 
 
-def finish(state: SiteState, study: bytes, published: int | None, now_s: int) -> SiteState:
-    """Return the state after the site has got a running study's model. See ``settle``."""
-    state = settle(state, Status(study, "finished"), published)
-    return _set(state, replace(next(item for item in state.participations if item.study == study), finished_s=now_s))
+def finish(state: SiteState, report: Report, published: int | None, now_s: int) -> SiteState:
+    """Return the state after the site has measured a running study's result. See ``settle``."""
+    state = settle(state, Status(report.study, "finished"), published)
+    item = next(item for item in state.participations if item.study == report.study)
+    return _set(state, replace(item, finished_s=now_s, report=report))
+
+
+def choose_rows(state: SiteState, board: Board, study: ProposedStudy, data: str = "") -> Rows:
+    """Return which rows the site measures in a study, if its data set has the digest ``data`` (STUDY-20)."""
+    name = _get_name(state, study)
+    earlier = [item.proposed for item in board.list_earlier(study) if name in item.trainers]
+
+    def is_divided_alike(other: ProposedStudy) -> bool:
+        item = state.find(other.id)
+        is_same_data = item and item.data == data and not (item.report and item.report.has_changed_data)
+        return bool(is_same_data) and (_name_code(other), other.proposal.seed) == (
+            _name_code(study),
+            study.proposal.seed,
+        )
+
+    return Rows(not earlier and name not in study.proposal.trainers, not all(map(is_divided_alike, earlier)))
 
 
 def record_crash(state: SiteState, study: bytes) -> SiteState:
@@ -247,11 +392,13 @@ def record_crash(state: SiteState, study: bytes) -> SiteState:
 
 
 def find_pause(state: SiteState, dataset: str) -> str | None:
-    """Return the study after whose crash a data set has no standing consent until a steward approves one (STUDY-9).
+    """Return the study after which a data set has no standing consent until a steward approves one (STUDY-9).
 
-    A proposer can choose a schema that fits only if no row has a certain value. So each crash tells it something about
-    the data, without any noise.
+    A proposer can choose a schema that fits only if no row has a certain value. So each failed check and each crash
+    tells it something about the data, without any noise.
     """
+    if dataset in state.pauses:
+        return state.pauses[dataset]
     for item in reversed(state.participations):
         if item.dataset == dataset and (item.has_crashed or item.approved_code):
             return item.name if item.has_crashed else None
@@ -261,11 +408,11 @@ def find_pause(state: SiteState, dataset: str) -> str | None:
 def describe_departures(study: StartedStudy, board: Board) -> str | None:
     """Return why a running study can get no further block, because sites have left it, or None (STUDY-13)."""
     statuses = board.studies[study.proposed.id].statuses if study.proposed.id in board.studies else {}
-    states = {name: statuses[name].state for name in study.consents if name in statuses}
+    states = {name: statuses[name].state for name in study.trainers if name in statuses}
     gone = {name for name, state in states.items() if state not in ("running", "finished")}
     validators = study.validator_addresses
     for role, left, needed in (
-        ("sites", len(study.consents) - len(gone), study.proposed.proposal.min_sites),
+        ("sites", len(study.trainers) - len(gone), study.proposed.proposal.min_sites),
         ("validators", len(validators.keys() - gone), get_quorum(len(validators))),
     ):
         if left < needed:
@@ -282,26 +429,26 @@ def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participati
             ended = {name for name, status in (study.statuses if study else {}).items() if status.state != "running"}
             if study and study.started and study.started.consents.keys() - ended:
                 serving[item.consent.slot] = item
-    running = {item.consent.slot for item in state.participations if item.consent and item.proof and not item.end}
+    running = _list_slots(item for item in state.participations if item.proof)
     return [item for slot, item in serving.items() if slot not in running]
 
 
 def restore_account(state: SiteState, board: Board) -> SiteState:
     """Return the state in which all consents that only the board remembers are ended, and charged in full."""
-    for study, consent in list(_list_forgotten(state, board)):
+    for study, name, consent in list(_list_forgotten(state, board)):
         end = Status(study.id, "withdrawn", "the site lost its state")
-        state = _set(state, replace(_reserve(study), consent=consent, end=end))
+        state = _set(state, replace(_reserve(study, name), consent=consent, end=end))
     return state
 
 
 def list_running(state: SiteState) -> list[StartedStudy]:
-    """Return the studies whose nodes must run. No other chain may train or score at the site."""
+    """Return the studies that must run. No other chain may train or score at the site."""
     proofs = (item.proof for item in state.participations if item.proof is not None and item.end is None)
     return [read_proof(proof, state.federation.id) for proof in proofs]
 
 
 def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[BoardRecord]:
-    """Yield the site's consents and statuses that the board lacks."""
+    """Yield the site's consents, reports and statuses that the board lacks."""
     for item in state.participations:
         study = board.studies.get(item.study)
         body = None if study is None else _find_unpublished(item, study, state.key)
@@ -309,16 +456,19 @@ def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[Boa
             yield sign_record(site.identity, state.federation.id, body)
 
 
-def _find_unpublished(item: Participation, study: BoardStudy, key: bytes) -> Consent | Status | None:
+def _find_unpublished(item: Participation, study: BoardStudy, key: bytes) -> Consent | Report | Status | None:
     card = study.proposed.version.find_card(key)
     if card is None:  # the study knows only the site's former key
         return None
     name = card.name
-    if name in study.statuses:
-        return item.end if study.statuses[name].state == "running" else None
+    if name in study.statuses and study.statuses[name].state != "running":
+        return None
     if item.proof is not None:
-        is_listed = study.started is not None and name in study.started.consents
-        return (item.end or Status(item.study, "running")) if is_listed else None
+        if study.started is None or name not in study.started.consents:
+            return None
+        if item.report is not None and name not in study.reports:  # after the final status, it would be late
+            return item.report
+        return item.end or (None if name in study.statuses else Status(item.study, "running"))
     return item.end or (item.consent if study.is_open and name not in study.consents else None)
 
 
@@ -328,7 +478,7 @@ def _follow(state: SiteState, item: Participation, study: BoardStudy | None, now
         reason = "the consent has expired"
     elif study is None or study.is_open:
         return item
-    elif study.started is None:
+    elif study.started is None or study.stop is not None:
         reason = "the study was cancelled"
     elif study.started.consents.get(study.proposed.version.get_card(state.key).name) != item.consent:
         reason = "the study started without this site"
@@ -352,30 +502,61 @@ def _end(item: Participation, status: Status) -> Participation:
     return replace(item, end=status) if item.proof else replace(item, end=status, updates=0, is_scored_on=False)
 
 
-def _reserve(study: ProposedStudy) -> Participation:
+def _reserve(study: ProposedStudy, name: str) -> Participation:
     proposal = study.proposal
     noise = proposal.genesis.params.privacy.noise
+    updates = proposal.rounds if name in proposal.trainers else 0
     expires_s = min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1)
-    return Participation(study.id, proposal.name, proposal.dataset, noise, proposal.rounds, expires_s)
+    item = Participation(study.id, proposal.name, proposal.dataset, noise, updates, expires_s)
+    return replace(item, is_scored_on=not updates, has_chain=bool(proposal.rounds))
 
 
-def _build_participation(site: Site, state: SiteState, study: ProposedStudy) -> Participation:
+def _build_participation(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> Participation:
     dataset = site.policy.datasets[study.proposal.dataset]
-    validates = bool(study.version.get_card(state.key).address and dataset.validation_path)
+    check = site.checks[study.id]
+    card = study.version.get_card(state.key)
+    item = _reserve(study, card.name)
+    validates = bool(card.address and item.updates) and may_validate(dataset, check)
     trainer = Identity.from_seed(derive_node_seed(site.identity, study.id, "trainer")).public_key
     validator = Identity.from_seed(derive_node_seed(site.identity, study.id, "validator")).public_key
-    slot = next(slot for slot in count() if slot not in _list_slots(state))
-    consent = Consent(study.id, trainer, validator if validates else None, slot)
-    return replace(_reserve(study), consent=consent, is_scored_on=validates and dataset.validation_path == dataset.path)
+    slot = next(slot for slot in count() if slot not in _list_slots(state.participations)) if item.has_chain else 0
+    return replace(
+        item,
+        consent=Consent(study.id, trainer, validator if validates else None, slot),
+        is_scored_on=item.is_scored_on or (validates and dataset.validation_path == dataset.path),
+        data=check.data,
+        patients=check.patients,
+        rows=choose_rows(state, board, study, check.data),
+    )
 
 
-def _has_standing_consent(site: Site, state: SiteState, study: ProposedStudy, now_s: int) -> bool:
+def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> list[Rule]:
+    """Return the rules of standing consent that a proposal matches."""
     name = study.proposal.dataset
-    dataset = site.policy.datasets[name]
+    dataset = site.policy.datasets.get(name)
+    if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
+        return []
     is_reviewed = any((item.dataset, item.approved_code) == (name, _name_code(study)) for item in state.participations)
-    if study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
-        return False
-    return any(rule.matches(study, dataset.delta, is_reviewed=is_reviewed) for rule in dataset.approve)
+    return [
+        rule
+        for rule in dataset.approve
+        if rule.matches(study, _get_name(state, study), dataset.delta, is_reviewed=is_reviewed)
+        and _is_start_agreed(board, study, rule.min_sites)
+    ]
+
+
+def _is_start_agreed(board: Board, study: ProposedStudy, min_sites: int) -> bool:
+    """Return whether so many sites have reported the earlier model, because chosen weights can probe the data."""
+    start = study.proposal.start
+    earlier = board.find_study(start.study) if start else None
+    reports = () if earlier is None else earlier.reports.values()
+    return start is None or sum(report.model == study.proposal.start_digest for report in reports) >= min_sites
+
+
+def _accepts(rules: Iterable[Rule], check: Check, state: SiteState, study: ProposedStudy) -> bool:
+    """Return whether one of the matching rules also accepts what the check has found."""
+    is_plain = _get_name(state, study) in study.proposal.trainers and not study.proposal.genesis.params.privacy.noise
+    return not check.doubts and any(not is_plain or check.trained >= rule.min_examples for rule in rules)
 
 
 def _name_code(study: ProposedStudy) -> str:
@@ -384,18 +565,22 @@ def _name_code(study: ProposedStudy) -> str:
     return f"{genesis.code.hex()} {sha256(study.proposal.schema).hexdigest()} {genesis.task}"
 
 
-def _list_slots(state: SiteState) -> set[int]:
-    return {item.consent.slot for item in state.participations if item.consent is not None and item.end is None}
+def _list_slots(participations: Iterable[Participation]) -> set[int]:
+    return {item.consent.slot for item in participations if item.consent and item.has_chain and item.end is None}
 
 
-def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, Consent]]:
+def _get_name(state: SiteState, study: ProposedStudy) -> str:
+    return study.version.get_card(state.key).name
+
+
+def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, str, Consent]]:
     known = {item.study for item in state.participations if item.consent is not None}
     # A site that loses its disk gets a new key, but keeps its name and its patients.
     names = {card.name for version in board.federation.versions if (card := version.find_card(state.key))}
     for study in board.studies.values():
         for name, record in study.consents.items():
             if name in names and study.proposed.id not in known:
-                yield study.proposed, decode_body(Consent, record)
+                yield study.proposed, name, decode_body(Consent, record)
 
 
 def _set(state: SiteState, item: Participation) -> SiteState:

@@ -11,6 +11,7 @@ from pydantic import Field, model_validator
 from flobc.config.file_validation import FileModel, parsed, read_model
 from flobc.config.value_types import choice, number, text, whole
 from flobc.config.yaml_loader import parse_document
+from flobc.data.disclosure import FEWEST_PERSONS
 from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.params import PICO, PrivacyParams
 from flobc.studies.proposals import ProposedStudy
@@ -35,8 +36,22 @@ class Rule(FileModel):
     max_rounds: Annotated[int, parsed(whole(1))] = 200
     max_epsilon: Annotated[float | None, parsed(number(above=True))] = None
 
-    def matches(self, study: ProposedStudy, delta: float, *, is_reviewed: bool) -> bool:
-        """Return whether all conditions hold. ``is_reviewed``: a steward has approved this code for this data set."""
+    def matches(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> bool:
+        """Return whether all conditions on the proposal hold at this site.
+
+        ``is_reviewed``: a steward has approved this code for this data set.
+        """
+        return (
+            ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
+            and (is_reviewed if self.code == "approved-before" else not study.has_foreign_code)
+            # Two sets of criteria can differ by one patient.
+            and not (study.options and study.options.where)
+            # Sites that train alone can choose the model, and chosen weights can probe the data.
+            and (not study.proposal.rounds or study.proposal.min_sites >= self.min_sites)
+            and (self._matches_training(study, delta) if site in study.proposal.trainers else self.max_epsilon is None)
+        )
+
+    def _matches_training(self, study: ProposedStudy, delta: float) -> bool:
         proposal = study.proposal
         params = proposal.genesis.params
         # At the site's delta, because the proposer could choose one at which any epsilon looks small.
@@ -44,14 +59,12 @@ class Rule(FileModel):
         training = decode_train_settings(proposal.genesis.training)
         reads_all = bool(params.privacy.noise or training.epochs)
         return (
-            ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
-            and (is_reviewed if self.code == "approved-before" else not (proposal.files or study.pretrained))
-            and params.payloads == "encrypted"
+            params.payloads == "encrypted"
+            and not proposal.keep_updates
             # With one huge size, a site would control the model, and the public models would reveal its updates.
             and proposal.sizes == study.approved_sizes
             and params.weights.weight_by != "claims"
             and not proposal.known_to_differ
-            and proposal.min_sites >= self.min_sites
             and proposal.min_validators >= self.min_validators
             and (reads_all or (training.steps or 0) * training.batch_size >= self.min_examples)
             and proposal.rounds <= self.max_rounds
@@ -60,12 +73,16 @@ class Rule(FileModel):
 
 
 class DatasetPolicy(FileModel):
-    """A data set. ``epsilon`` at ``delta`` is its budget for all studies; ``validation`` is other data to score on."""
+    """A data set. ``epsilon`` at ``delta`` is its budget for all studies; ``validation`` is other data to score on.
+
+    Nothing that the site publishes about it describes fewer than ``min_patients`` persons (STUDY-17).
+    """
 
     path: Annotated[str, parsed(text("a path"))]
     validation: Annotated[str | None, parsed(text("a path"))] = None
     epsilon: Annotated[float | None, parsed(number(above=True))] = None
     delta: Annotated[float, parsed(number(1 / PICO, 0.1))] = PrivacyParams().delta / PICO
+    min_patients: Annotated[int, parsed(whole(1))] = FEWEST_PERSONS
     approve: tuple[Rule, ...] = ()
 
     @property

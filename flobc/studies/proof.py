@@ -21,7 +21,10 @@ from flobc.studies.records import BoardRecord, Consent, Start, decode_body, veri
 
 @dataclass(frozen=True)
 class StartedStudy:
-    """A study with a valid Start: the ``consents`` by the names of their sites, and the chain's genesis."""
+    """A study with a valid Start: the ``consents`` by the names of their sites, and the chain's genesis.
+
+    The genesis of a study without rounds has no members, so no chain can have it.
+    """
 
     proposed: ProposedStudy
     start: BoardRecord
@@ -29,9 +32,14 @@ class StartedStudy:
     genesis: Genesis
 
     @property
+    def trainers(self) -> tuple[str, ...]:
+        """The names of the sites that train."""
+        return tuple(name for name in self.proposed.proposal.trainers if name in self.consents)
+
+    @property
     def names(self) -> dict[bytes, str]:
         """The site's name for the key of each trainer and validator."""
-        return {key: name for name, consent in self.consents.items() for key in consent.node_keys}
+        return {key: name for name in self.trainers for key in self.consents[name].node_keys}
 
     @property
     def validator_addresses(self) -> dict[str, str]:
@@ -64,6 +72,7 @@ def read_consent(study: ProposedStudy, record: BoardRecord) -> Consent:
     require(card.name in study.proposal.sites, f"{card.name} is not invited")
     has_port = card.address and int(card.address.rpartition(":")[2]) + consent.slot < 2**16
     require(consent.validator is None or has_port, f"{card.name} has no address for a validator")
+    require(consent.validator is None or card.name in study.proposal.trainers, f"{card.name} may only measure")
     validate_keys("nodes", sorted(consent.node_keys), "consent's")
     return consent
 
@@ -71,14 +80,15 @@ def read_consent(study: ProposedStudy, record: BoardRecord) -> Consent:
 def describe_shortage(proposed: ProposedStudy, consents: Mapping[str, Consent]) -> str | None:
     """Return why these consents, by site name, are too few to start the study, or None."""
     proposal = proposed.proposal
-    validating = [name for name, consent in consents.items() if consent.validator]
-    for role, names, minimum in (
-        ("sites", list(consents), proposal.min_sites),
-        ("validators", validating, proposal.min_validators),
-    ):
-        if len(names) < minimum:
-            others = ", ".join(name for name in proposal.sites if name not in names)
-            return f"the study has {len(names)} of the {minimum} {role} that it needs, and lacks {others}"
+    counted = [name for name in proposal.sites if name not in proposal.held_out]
+    missing = [name for name in counted if name not in consents]
+    if (count := len(counted) - len(missing)) < proposal.min_sites:
+        return f"the study has {count} of the {proposal.min_sites} sites that it needs, and lacks {', '.join(missing)}"
+    if (count := sum(bool(consent.validator) for consent in consents.values())) < proposal.min_validators:
+        return (
+            f"the study has {count} of the {proposal.min_validators} validators that it needs; to validate, a site "
+            "needs an address and enough patients, and with a privacy budget other data (validation in its policy)"
+        )
     return None
 
 
@@ -98,10 +108,11 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
         study.proposal.genesis,
         salt=record.digest,
         params=set_known_to_differ(set_sizes(study.proposal.genesis.params, sizes), differing),
-        trainers=tuple(sorted(consent.trainer for consent in consents.values())),
+        trainers=tuple(sorted(consents[name].trainer for name in study.proposal.trainers if name in consents)),
         validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
     )
-    validate_genesis(genesis)
+    if study.proposal.rounds:
+        validate_genesis(genesis)
     return StartedStudy(study, record, consents, genesis)
 
 

@@ -8,7 +8,7 @@ import re
 import tokenize
 from dataclasses import dataclass, replace
 
-from flobc.data.task_uri import BALANCED, PREFIX, is_pretrained, parse_data_name, validate_paths
+from flobc.data.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name, validate_paths
 from flobc.errors import PACKAGES
 from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
@@ -50,15 +50,29 @@ class ProposedStudy:
 
     @property
     def approved_sizes(self) -> dict[str, int]:
-        """The sizes that the members have approved, by invited site. The proposal may have others."""
-        return self.version.get_sizes(self.proposal.dataset, self.proposal.sites)
+        """The sizes that the members have approved, by site that trains. The proposal may have others."""
+        return self.version.get_sizes(self.proposal.dataset, self.proposal.trainers)
+
+    @property
+    def options(self) -> TaskUri | None:
+        """The options of a task without code that reads the data set, or None for any other task."""
+        return find_options(self.proposal)
 
     @property
     def pretrained(self) -> str | None:
         """The name of the model that a task without code downloads, if any. Its author can be anyone."""
-        kind, _, rest = self.proposal.genesis.task.partition(":")
-        model = parse_data_name(rest).model if kind == PREFIX else ""
-        return model if is_pretrained(model) else None
+        return self.options.model if self.options and is_pretrained(self.options.model) else None
+
+    @property
+    def has_foreign_code(self) -> bool:
+        """Whether anything but FLoBC's own code would run."""
+        return bool(self.proposal.files or self.pretrained)
+
+
+def find_options(proposal: Proposal) -> TaskUri | None:
+    """See ``ProposedStudy.options``. **Raises** UsageError."""
+    kind, _, rest = proposal.genesis.task.partition(":")
+    return parse_data_name(rest) if kind == PREFIX else None
 
 
 def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedStudy:
@@ -69,12 +83,12 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     require(version.find_card(record.site), "the proposer is no member")
     validate_names(proposal.name, proposal.dataset, *proposal.sites)
     validate_text("the purpose", proposal.purpose)
-    require(proposal.rounds, "a study needs at least one round")
     _validate_sites(proposal, version)
     _validate_agreements(proposal)
     _validate_rules(proposal, version)
     _validate_files(proposal)
     _validate_task(proposal)
+    _validate_design(proposal)
     return ProposedStudy(record, proposal, version)
 
 
@@ -84,20 +98,41 @@ def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
     cards = {card.name: card for card in version.cards if proposal.dataset in card.sizes}
     for name in sites:
         require(name in cards, f"{name} is no member with the data set {proposal.dataset}")
-    require(1 <= proposal.min_sites <= len(sites), f"the minimum of sites must be from 1 to the {len(sites)} invited")
-    able = sum(bool(cards[name].address) for name in sites)
+    held_out = proposal.held_out
+    require(list(held_out) == sorted(set(held_out) & set(sites)), "held-out sites must be invited, distinct and sorted")
+    counted = len(sites) - len(held_out)
+    require(1 <= proposal.min_sites <= counted, f"the minimum of sites must be from 1 to the {counted} invited")
+    able = sum(bool(cards[name].address) for name in proposal.trainers)
     require(
-        1 <= proposal.min_validators <= able, f"the minimum of validators must be from 1 to the {able} with an address"
+        bool(proposal.rounds) <= proposal.min_validators <= able,
+        f"the minimum of validators must be from 1 to the {able} with an address",
     )
+
+
+def _validate_design(proposal: Proposal) -> None:
+    genesis = proposal.genesis
+    needs_rounds = proposal.held_out or proposal.compare_alone or proposal.keep_updates or genesis.params.privacy.noise
+    require(proposal.rounds or not needs_rounds, "the study has terms of a training, but no rounds")
+    if proposal.series:
+        is_fold = len(proposal.held_out) == 1 and proposal.name == name_fold(proposal.series, proposal.held_out[0])
+        require(is_fold, "a study of a series holds out one site, and has the name of both")
+    if (start := proposal.start) is not None:
+        validate_names(*filter(None, [start.study]))
+        require(len(start.vector) in (0, 4 * genesis.model.size), "the earlier model has another size than the study's")
+
+
+def name_fold(series: str, held_out: str) -> str:
+    """Return the name of the study of a series that holds out this site."""
+    return f"{series}-{held_out}"
 
 
 def _validate_agreements(proposal: Proposal) -> None:
     params = proposal.genesis.params
-    require(proposal.sizes.keys() <= set(proposal.sites), "only invited sites can have an agreed size")
+    require(proposal.sizes.keys() <= set(proposal.trainers), "only invited sites that train can have an agreed size")
     require(all(proposal.sizes.values()), "an agreed size cannot be 0")
     require(not proposal.sizes or params.weights.weight_by == "examples", "agreed sizes need --weight-by examples")
     differing = proposal.known_to_differ
-    require(set(differing) <= set(proposal.sites), "only invited sites can be known to differ")
+    require(set(differing) <= set(proposal.trainers), "only invited sites that train can be known to differ")
     require(list(differing) == sorted(set(differing)), "the sites that are known to differ must be distinct and sorted")
     require(
         not differing or is_trust_by_evidence(params),
@@ -155,7 +190,8 @@ def _validate_task(proposal: Proposal) -> None:
     require(len(task) <= _MAX_TASK_CHARACTERS, f"the task's name has more than {_MAX_TASK_CHARACTERS} characters")
     validate_paths(task)
     kind, _, rest = task.partition(":")
-    data = parse_data_name(rest) if kind == PREFIX else None
+    data = find_options(proposal)
+    require(data is None or not data.start_from, "a task names no earlier model, because the proposal does")
     expected = SCHEMA if proposal.schema else ""
     require((data.schema if data else "") == expected, f"a proposal has a schema exactly if its task names {SCHEMA}")
     require(data is None or data.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")

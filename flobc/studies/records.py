@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Literal, TypeVar
@@ -17,6 +18,10 @@ from flobc.studies.federation import UNSIGNED, Change
 
 MAX_RECORD_BYTES = 1_000_000
 """Kafka accepts messages of this size by default."""
+
+Kind = Literal["description", "training", "validation"]
+Gap = Literal["", "privacy", "task", "failure"]
+"""Why a report has no figures: they would have no noise, the task shows no test examples, or measuring has failed."""
 
 
 @dataclass(frozen=True)
@@ -33,6 +38,11 @@ class BoardRecord(Signable):
     def digest(self) -> bytes:
         """The digest of all that is signed. That of a proposal's record is the id of its study."""
         return hashlib.sha256(tagged("BoardRecord", self.covered)).digest()
+
+    @property
+    def study(self) -> bytes:
+        """The study that a Consent, Start, Status, Stop or Report names, even if the rest of it is malformed."""
+        return self.body[: len(self.digest)]
 
 
 @dataclass(frozen=True)
@@ -52,13 +62,27 @@ class _ProposalHead:
 
 
 @dataclass(frozen=True)
+class EarlierModel:
+    """The model from which a study starts. The genesis has its digest (STUDY-19).
+
+    Attributes:
+        study: The name of the federation's study that delivered it, or an empty text.
+        vector: Its coordinates as little-endian float32, or no bytes if they do not fit into a record.
+    """
+
+    study: str
+    vector: bytes
+
+
+@dataclass(frozen=True)
 class Proposal(_ProposalHead):
     """All that would run at the invited sites.
 
     Attributes:
         version: The digest of the federation's version.
         sites: The names of the invited sites, sorted.
-        min_sites: The fewest sites with which the study starts, and a round closes.
+        rounds: With 0, there is no chain. The sites only describe their data, and measure the model ``start``.
+        min_sites: The fewest sites with which the study starts, and whose updates make a step.
         min_validators: The fewest validators. Without it, the proposer could leave out all but its own.
         deadline_s: Until when sites answer, in seconds since 1970.
         seed: The seed of the first model.
@@ -68,6 +92,10 @@ class Proposal(_ProposalHead):
         schema: The content of the schema that the task names, or no bytes.
         sizes: The agreed numbers of examples, by site. Other sites only claim theirs (spec/WEIGHTS.md).
         known_to_differ: The sorted names of the sites whose low scores cost no trust (TRUST-25).
+        held_out: The sorted names of the sites that neither train nor validate, and only measure the result.
+        series: The common name of studies that each hold out another site, or an empty text.
+        compare_alone: Whether each site also trains alone, and reports that model too.
+        keep_updates: Whether validators keep the updates after the study, for an auditor.
     """
 
     genesis: Genesis
@@ -76,6 +104,26 @@ class Proposal(_ProposalHead):
     schema: bytes = b""
     sizes: dict[str, U64] = field(default_factory=dict)
     known_to_differ: tuple[str, ...] = ()
+    start: EarlierModel | None = None
+    held_out: tuple[str, ...] = ()
+    series: str = ""
+    compare_alone: bool = False
+    keep_updates: bool = False
+
+    @property
+    def kind(self) -> Kind:
+        """What the study does."""
+        return "training" if self.rounds else "description" if self.start is None else "validation"
+
+    @property
+    def trainers(self) -> tuple[str, ...]:
+        """The invited sites that would train."""
+        return tuple(name for name in self.sites if self.rounds and name not in self.held_out)
+
+    @property
+    def start_digest(self) -> bytes | None:
+        """The digest of the earlier model, if there is one."""
+        return None if self.start is None else self.genesis.initial_model
 
 
 @dataclass(frozen=True)
@@ -110,8 +158,46 @@ class Status:
     reason: str = ""
 
 
-RecordBody = Proposal | Consent | Start | Status | Change
+@dataclass(frozen=True)
+class Stop:
+    """The proposer ends a study without a result."""
+
+    study: Digest
+    reason: str
+
+
+@dataclass(frozen=True)
+class Report:
+    """What a site has measured on its own data. The signature proves who states this, and not that it is true.
+
+    Attributes:
+        model: The digest of the measured model, or None if the study only describes the data.
+        software: The site's release of FLoBC.
+        is_external: Whether the site had no part in the model, and so measured all of its rows.
+        may_have_trained: Whether some of the measured rows may have trained or chosen the model.
+        has_changed_data: Whether the data set was changed during the training.
+        recomputed: How many of the chain's models the site has computed again from their updates.
+        figures: ``SiteFigures`` as ``format_figures`` writes them, or an empty text if there is a ``gap``.
+    """
+
+    study: Digest
+    model: Digest | None
+    software: str
+    is_external: bool
+    may_have_trained: bool
+    has_changed_data: bool
+    recomputed: U32
+    gap: Gap
+    figures: str
+
+
+RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change
 Body = TypeVar("Body", bound=RecordBody)
+
+
+def format_figures(data: object) -> str:
+    """Return JSON data in the one layout that is signed, so that a file can show it in a more readable one."""
+    return json.dumps(data, separators=(",", ":"), ensure_ascii=False)
 
 
 def sign_record(identity: Identity, federation: bytes, body: RecordBody) -> BoardRecord:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -34,6 +35,20 @@ class SiteFiles:
             except (DataError, OSError):
                 requests[path.name] = b""
         return requests
+
+    def find_owner(self, queue: Queue, name: str) -> str | None:
+        """See ``Inbox``."""
+        path = self._root / REQUESTS / queue / name
+        try:
+            return path.owner()
+        except KeyError:  # as in a container
+            return f"user {path.stat().st_uid}"
+        except FileNotFoundError:
+            return None
+
+    def get_user(self) -> str:
+        """See ``SiteClient``. A request's file already names the account, so this is who has borrowed it."""
+        return os.environ.get("SUDO_USER", "")
 
     def remove(self, queue: Queue, name: str) -> None:
         """See ``Inbox``."""

@@ -19,6 +19,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import quote, unquote
 
+from kubernetes.client import AuthenticationV1Api
 from kubernetes.client.exceptions import ApiException
 
 from flobc.adapters.kubernetes.client import RETRY_S, SITE_RIGHTS, TIMEOUT_S, Cluster, PodForward, in_our_words
@@ -56,6 +57,16 @@ class ConfigMapInbox:
             requests = {key: base64.b64decode(value) for key, value in (found.binary_data or {}).items()}
             self._cached[queue] = (requests, self._clock())
         return dict(requests)
+
+    def find_owner(self, queue: Queue, name: str) -> None:
+        """Return None, because only the cluster's audit log says who has changed a ConfigMap."""
+
+    def read_user(self) -> str:
+        """Return the name by which the cluster knows this client, or an empty text."""
+        with in_our_words("ask for the user's name", SITE_RIGHTS), suppress(ApiException):
+            api = AuthenticationV1Api(self._core.api_client)
+            return str(api.create_self_subject_review({}, _request_timeout=TIMEOUT_S).status.user_info.username)
+        return ""
 
     def add(self, queue: Queue, name: str, request: bytes) -> None:
         """Add a request. **Raises** TransientError if the queue is full."""
@@ -104,6 +115,9 @@ class _ReleaseClient:
             raise UsageError(f"Cannot write {out} ({error.strerror}); choose another place.") from error
         finally:
             partial.unlink(missing_ok=True)
+
+    def get_user(self) -> str:
+        return self._inbox.read_user()
 
     def submit(self, queue: Queue, name: str, request: bytes) -> None:
         self._inbox.add(queue, name, request)

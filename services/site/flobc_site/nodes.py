@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from flobc.errors import FlobcError
 from flobc.ports.sites import Assignment, Runner
 from flobc.runtime.credentials import KafkaAccess
-from flobc.site.directory import SiteDirectory, SiteSecrets
-from flobc.site.overview import RESULTS
+from flobc.site.directory import RESULTS, SiteDirectory, SiteSecrets
+from flobc.site.job_folder import write_job_input
 from flobc.site.study_folder import Progress, StudyFolder
 from flobc.studies.board import Board
 from flobc.studies.consent import (
@@ -23,13 +23,17 @@ from flobc.studies.consent import (
     record_crash,
     settle,
 )
+from flobc.studies.disclosure import build_report
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import StartedStudy, read_proof
 from flobc.studies.records import Consent, Status
+from flobc_site.jobs import JOB_PREFIX, plan_job
 
 MAX_STARTS = 4
 """A study fails here after so many starts without a new block. One more may be lost to a port that was just taken."""
 RESTART_S = 3
+COMPARE_S = 60
+"""So often, a study whose data has changed looks whether it is restored. Each look reads all of the data."""
 DEPARTED_S = 30
 """After too many sites have left, the ledger has this long to get blocks that were certified before."""
 SILENT_S = 14 * 24 * 3600
@@ -52,6 +56,8 @@ class _Run:
     started_s: int = 0
     departed_s: int | None = None
     failure: str | None = None
+    missed_data: str | None = None
+    """The digest of the data set that the supervisor has looked for in vain."""
 
 
 class StudyNodes:
@@ -81,7 +87,7 @@ class StudyNodes:
         """Create the folders of the studies that start with the state ``after``. Call this before it is stored."""
         started = {item.study for item in before.participations if item.proof}
         for item in after.participations:
-            if item.proof and item.study not in started:
+            if item.proof and item.has_chain and item.study not in started:
                 StudyFolder(self._directory.studies / item.name).create()
 
     def get_progress(self, name: str, study: bytes) -> Progress | None:
@@ -91,12 +97,17 @@ class StudyNodes:
             return None
         return run.progress.model_copy(update={"failure": run.failure})
 
+    def has_other_data(self, item: Participation) -> bool:
+        """Return whether a running study is stopped here, because its data set has changed."""
+        run = self._runs.get(item.name)
+        return run is not None and run.study.proposed.id == item.study and run.missed_data == item.data
+
     def step(self, state: SiteState, policy: SitePolicy, board: Board | None, now_s: int) -> None:
         """Start and stop nodes, and store what has become of each study. **Raises** FlobcError if the runner fails."""
-        started = self._runner.list_started()
+        started = {name: why for name, why in self._runner.list_started().items() if not name.startswith(JOB_PREFIX)}
         self.problems = [f"The study {name} does not run: {why}" for name, why in started.items() if why]
         serving = [] if board is None else list_serving(state, board, now_s)
-        known = {item.name: item for item in state.participations if item.proof is not None}
+        known = {item.name: item for item in state.participations if item.proof is not None and item.has_chain}
         for name in started.keys() - known.keys():
             self._runner.stop(name)
         for name, item in known.items():
@@ -109,7 +120,7 @@ class StudyNodes:
             busy = {self._runs[other].consent.slot for other in started if other in self._runs}
             try:
                 if item.end is None:
-                    after = self._watch(state, run, policy, board, now_s, is_started=name in started)
+                    after = self._watch(state, item, run, policy, board, now_s, is_started=name in started)
                 elif item in serving or (item.finished_s and board is None):
                     after = state
                 elif name in started:
@@ -123,7 +134,7 @@ class StudyNodes:
                 if after != state:
                     self._store(state := after)
                 elif name not in started and run.consent.slot not in busy and (item.end is None or item in serving):
-                    self._start(state, run, policy, now_s)
+                    self._start(state, item, run, policy, now_s)
             except (FlobcError, OSError) as error:
                 self.problems.append(f"The study {name} does not run: {error}")
 
@@ -150,13 +161,26 @@ class StudyNodes:
         return self._runs[item.name]
 
     def _watch(
-        self, state: SiteState, run: _Run, policy: SitePolicy, board: Board | None, now_s: int, *, is_started: bool
+        self,
+        state: SiteState,
+        item: Participation,
+        run: _Run,
+        policy: SitePolicy,
+        board: Board | None,
+        now_s: int,
+        *,
+        is_started: bool,
     ) -> SiteState:
         """Return the state after a running study's news. A reason is published, so it quotes nothing of the nodes."""
         proposed = run.study.proposed
         name = proposed.proposal.name
         run.progress = run.folder.read_progress()
         run.failure = run.progress.failure or run.failure
+        if run.progress.has_other_data:  # no crash, because the study goes on once the steward has decided
+            run.missed_data = run.folder.read_plan().data
+            run.starts = 0
+        elif run.progress.height is not None:
+            run.missed_data = None
         if (run.progress.height or 0) > run.height:
             run.height = run.progress.height or 0
             run.advanced_s = now_s
@@ -164,14 +188,18 @@ class StudyNodes:
             run.failure = None
         if run.folder.has_result():
             try:
-                run.folder.take_result(run.study, self._directory.public / RESULTS / name)
+                model = run.folder.take_result(run.study, self._directory.public / RESULTS / name)
             except FlobcError as error:
                 if getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT):  # the next step tries again
                     raise
                 run.failure = str(error)
                 return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)
             run.progress = run.progress.model_copy(update={"height": proposed.proposal.rounds, "problems": ()})
-            return finish(state, proposed.id, self._count_published(run), now_s)
+            measured = run.folder.read_measurement()
+            run.failure = f"The site's report has no figures: {measured.failure}" if measured.failure else None
+            dataset = policy.datasets.get(item.dataset)
+            report = build_report(proposed, dataset, model, measured, item.rows, is_exact=item.is_exact)
+            return finish(state, report, self._count_published(run), now_s)
         if not is_started and run.starts >= MAX_STARTS:
             logger.error("the nodes of the study %s keep failing. %s", name, run.failure or "")
             return record_crash(state, proposed.id)
@@ -205,10 +233,11 @@ class StudyNodes:
             return data
         return None if dataset.validation_path is None else data | {f"validation/{name}": dataset.validation_path}
 
-    def _start(self, state: SiteState, run: _Run, policy: SitePolicy, now_s: int) -> None:
+    def _start(self, state: SiteState, item: Participation, run: _Run, policy: SitePolicy, now_s: int) -> None:
         proposed = run.study.proposed
         data = self._list_data(run, policy)
-        if data is None or now_s < run.started_s + RESTART_S or run.starts >= MAX_STARTS:
+        pause_s = COMPARE_S if self.has_other_data(item) else RESTART_S
+        if data is None or now_s < run.started_s + pause_s or run.starts >= MAX_STARTS:
             return
         if missing := next(filter(None, map(self._runner.describe_missing, data.values())), None):
             raise FlobcError(f"{missing}.")
@@ -216,7 +245,9 @@ class StudyNodes:
             logger.warning("starting the study %s again. %s", proposed.proposal.name, run.failure or "")
         address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)
         port = None if address is None else int(address.rpartition(":")[2])
-        run.folder.write_input(run.study, state.federation, self._keys, self._kafka, policy.environment)
+        run.folder.write_input(run.study, state.federation, self._keys, self._kafka, policy.environment, item.data)
+        plan = plan_job(policy, state, proposed, item.rows)
+        write_job_input(run.folder.input, proposed.proposal, plan, self._directory.list_models())
         name = proposed.proposal.name
         self._runner.start(
             Assignment(name, run.folder.root, run.consent.slot, port, data, bool(run.study.genesis.code))

@@ -1,9 +1,9 @@
 """The long-running program of a site.
 
 Theory of operation:
-- *In*: the board (Kafka), requests of commands, the policy, and the reports of the studies' supervisors.
+- *In*: the board (Kafka), requests of commands, the policy, and the files of jobs and supervisors.
 - *State*: ``SiteState`` on disk, which ``flobc/studies/consent.py`` computes. All else can be lost at any time.
-- *Out*: signed records to the board, starts and stops to the runner, and an overview for commands.
+- *Out*: signed records through the ``Publisher``, starts and stops to the runner, and an overview for commands.
 - *Why it is safe*: each step stores the new state before it acts. Every action follows from the stored state, and can
   be repeated. So a site that is killed at any point resumes with the same consents and the same budget. The site never
   imports a study's code.
@@ -17,8 +17,10 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from math import inf
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.prometheus import Metrics
@@ -31,11 +33,12 @@ from flobc.protocol.encoding import decode, encode
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE
 from flobc.runtime.service_logs import set_up_logging
-from flobc.site.directory import SiteDirectory
+from flobc.site.audit_log import AUDIT_LOG, AuditLog
+from flobc.site.directory import RESULTS, SiteDirectory
 from flobc.site.overview import (
+    OUTCOMES,
     OVERVIEW,
     PROPOSALS,
-    RESULTS,
     Overview,
     StudyView,
     describe_changes,
@@ -43,29 +46,51 @@ from flobc.site.overview import (
     describe_studies,
     list_other_versions,
 )
-from flobc.site.requests import Approve, Cancel, Decline, Request, RestoreAccount, decode_request
+from flobc.site.requests import (
+    Approve,
+    Cancel,
+    CheckAgain,
+    Decline,
+    Request,
+    StartNow,
+    decode_request,
+    describe_author,
+)
 from flobc.site.study_folder import read_result_table
-from flobc.studies.board import Board, apply_record, build_board, conclude_proposal
+from flobc.studies.board import Board, apply_record, build_board, build_start, conclude_proposal
+from flobc.studies.checks import Measurement
 from flobc.studies.consent import (
+    Participation,
     Site,
     SiteState,
     apply_board,
     approve,
+    approve_data,
     decline,
+    describe_wait,
     find_obstacle,
     find_pause,
+    find_refusal,
+    finish,
     has_forgotten,
+    list_unanswered,
     list_unpublished,
     restore_account,
+    settle,
 )
+from flobc.studies.disclosure import build_report, describe_misfit
 from flobc.studies.documents import explaining, require
 from flobc.studies.federation import FederationFile, FederationVersion, approve_version, get_expiry, validate_federation
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy, read_proposal
-from flobc.studies.records import BoardRecord, RecordBody, Status, find_other_version, sign_record
+from flobc.studies.records import BoardRecord, Proposal, RecordBody, Status, Stop, find_other_version, sign_record
+from flobc.studies.reports import find_reported_model
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
+from flobc_site.jobs import FRESH_S, StudyJobs
 from flobc_site.nodes import StudyNodes
+from flobc_site.outcomes import OutcomeFiles
+from flobc_site.publisher import Publisher
 
 _STEP_S = 0.2
 _HEARTBEAT_S = 10
@@ -96,6 +121,9 @@ class SiteService:
         self._policy_problem: str | None = None
         self._state = directory.load_state(self._keys.identity.public_key, federation)
         self._nodes = StudyNodes(directory, self._keys, kafka, self._runner, self._store)
+        self._jobs = StudyJobs(directory, self._runner)
+        self._outcomes = OutcomeFiles(directory.public / OUTCOMES, self._keys.identity)
+        self._publisher = Publisher(AuditLog(directory.public / AUDIT_LOG), self._link)
         self._answers: dict[Queue, dict[str, str]] = {queue: {} for queue in QUEUES}
         self._is_stored = True
         self._problems: list[str] = []
@@ -109,24 +137,32 @@ class SiteService:
         """Take requests, decide, publish, start and stop nodes, and write the overview."""
         board = self._link.board
         self._problems = []
-        site = self._read_site()
+        site = self._add_checks(self._read_site(), now_s)
         answered: list[tuple[Queue, str]] = []
         self._is_stored = True
         for queue in reversed(QUEUES):  # decisions first, so that a withdrawal precedes all else
             with self._noting(f"The site cannot take {queue}"):
                 answered += ((queue, name) for name in self._take_requests(queue, site, board, now_s))
         if board is not None:
+            with self._noting("The site cannot check studies"):
+                self._jobs.step(site, self._state, board, now_s)
+            site = self._add_checks(site, now_s)
             with self._noting("The site cannot answer proposals"):
                 self._copy_proposals(board)
                 self._store(apply_board(site, self._state, board, now_s))
+                site = self._add_checks(site, now_s)  # a study may just have started
+                self._report_checks(site, now_s)
                 for record in (*list_unpublished(site, self._state, board), *self._list_duties(board, now_s)):
-                    self._link.publish(record)
+                    self._publisher.publish(record, self._state, board, now_s)
         with self._noting("The site cannot start or stop studies"):
             if self._is_stored:
+                self._publisher.log_nodes(self._state, now_s)
                 self._nodes.step(self._state, self._policy, board, now_s)
             else:  # the change that the disk did not take may be a withdrawal
                 self._nodes.stop_all()
                 self._problems.append("All studies are stopped until the site can store its state.")
+        with self._noting("The site cannot keep the sites' reports"):
+            self._outcomes.update(self._state, board or build_board(self._state.federation))
         with self._noting("The site cannot write its overview"):
             self._report(self._describe(site, board, now_s))
             for queue, name in answered:
@@ -179,18 +215,55 @@ class SiteService:
         runs_code = self._runner.is_isolating() or self._policy.sandbox == "none"
         return Site(self._keys.identity, _without_rules(self._policy, self._unusable), runs_code)
 
+    def _add_checks(self, site: Site, now_s: int) -> Site:
+        """Return the site with its checks. One on which it would act now must be recent."""
+        for item in self._state.participations:
+            if item.proof and not (item.end or item.has_chain):
+                self._jobs.forget(item.study, now_s - FRESH_S)
+        return replace(site, checks=self._jobs.list_checks(site.policy, self._state))
+
+    def _report_checks(self, site: Site, now_s: int) -> None:
+        """End the started studies without training, whose checks have all figures."""
+        for item in self._state.participations:
+            check = site.checks.get(item.study)
+            if item.proof is None or item.end or item.has_chain or self._has_other_data(site, item):
+                continue
+            if item.dataset not in site.policy.datasets:
+                reason = f"the site no longer offers the data set {item.dataset}"
+                self._store(settle(self._state, Status(item.study, "failed", reason), 0))
+            elif check is not None and check.error:
+                self._store(settle(self._state, Status(item.study, "failed", describe_misfit(check.error)), 0))
+            elif check is not None and item.dataset not in self._unusable:
+                study = self._load_proposal(item.study)
+                dataset = site.policy.datasets[item.dataset]
+                measured = Measurement(figures=check.figures)
+                report = build_report(study, dataset, study.proposal.start_digest, measured, item.rows, is_exact=True)
+                self._store(finish(self._state, report, 0, now_s))
+
+    def _has_other_data(self, site: Site, item: Participation) -> bool:
+        """Return whether a started study waits, because its data set is not the one that was approved."""
+        if item.proof is None or item.end is not None:
+            return False
+        check = site.checks.get(item.study)
+        return self._nodes.has_other_data(item) if item.has_chain else bool(check and check.data not in ("", item.data))
+
     def _take_requests(self, queue: Queue, site: Site, board: Board | None, now_s: int) -> Iterator[str]:
         """Carry out a queue's requests, and yield the names of those that have their answer."""
         answers = self._answers[queue]
         for name, data in self._inbox.read_all(queue).items():
-            try:
-                if name not in answers:
-                    if not self._carry_out(decode_request(queue, data), site, board, now_s):
+            if name not in answers:
+                request = None
+                try:
+                    request = decode_request(queue, data)
+                    if not self._carry_out(request, site, board, now_s):
                         continue
-                    answers[name] = ""
-            except UsageError as error:
-                logger.warning("refused a request, because %s", error)
-                answers[name] = str(error)
+                    answer = ""
+                except UsageError as error:
+                    logger.warning("refused a request, because %s", error)
+                    answer = str(error)
+                author = describe_author(data, self._inbox.find_owner(queue, name))
+                self._publisher.log_request(f"{queue}/{name}", request, author, answer, self._state, board, now_s)
+                answers[name] = answer
             yield name
 
     def _carry_out(self, request: Request, site: Site, board: Board | None, now_s: int) -> bool:
@@ -204,47 +277,79 @@ class SiteService:
         require(self._link.problem is None, f"it cannot reach the board: {self._link.problem}")
         if board is None:
             return False
-        if isinstance(request, Approve):
-            unusable = self._unusable.get(self._load_proposal(request.study).proposal.dataset)
-            require(unusable is None, str(unusable))
-            self._store(approve(site, self._state, board, request.study, now_s))
-            return True
-        if isinstance(request, RestoreAccount):
-            self._store(restore_account(self._state, board))
-            return True
-        if isinstance(request, Cancel):
-            return self._cancel(request, board)
+        if isinstance(request, Cancel | StartNow | Stop):
+            return self._conclude(request, board, now_s)
         if isinstance(request, FederationVersion):
-            return self._approve_version(request, board)
-        return self._send(request, board)
+            return self._approve_version(request, board, now_s)
+        if isinstance(request, Proposal):
+            return self._propose(request, site, board, now_s)
+        if isinstance(request, Approve):
+            self._approve(request.study, site, board, now_s)
+        elif isinstance(request, CheckAgain):
+            self._jobs.forget(request.study)
+        else:
+            self._store(restore_account(self._state, board))
+        return True
 
-    def _cancel(self, request: Cancel, board: Board) -> bool:
+    def _approve(self, study: bytes, site: Site, board: Board, now_s: int) -> None:
+        unusable = self._unusable.get(self._load_proposal(study).proposal.dataset)
+        require(unusable is None, str(unusable))
+        item = self._state.find(study)
+        has_other_data = item is not None and self._has_other_data(site, item)
+        state = approve_data(self._state, study) if has_other_data else approve(site, self._state, board, study, now_s)
+        if state != self._state:
+            check = site.checks.get(study)
+            may_be_mended = has_other_data or (check is not None and check.doubts)
+            self._jobs.forget(study, inf if may_be_mended else now_s - FRESH_S)
+            self._store(state)
+
+    def _propose(self, proposal: Proposal, site: Site, board: Board, now_s: int) -> bool:
+        """Publish a proposal, unless this site would have to decline it. It may describe the site's data."""
+        record = self._sign(proposal)
+        if self._keys.name in proposal.sites and self._is_new(record, board):
+            refusal = find_refusal(site, self._state, read_proposal(board.federation, record))
+            require(refusal is None, f"{refusal}; to propose the study only to others, name them with --sites")
+        return self._send(proposal, board, now_s)
+
+    def _conclude(self, request: Cancel | StartNow | Stop, board: Board, now_s: int) -> bool:
         study = board.studies.get(request.study)
         if study is None or study.proposed.record.site != self._state.key:
-            raise DataError("only its proposer can cancel a study")
-        require(study.started is None, "the study has started, so each site's steward must decline it")
-        return not study.is_open or self._send(Status(request.study, "failed", request.reason), board)
+            raise DataError("only its proposer can start, stop or cancel a study")
+        if isinstance(request, StartNow):
+            require(study.cancellation is None, f"the study is cancelled: {study.cancellation}")
+            if study.started is not None:
+                return True
+            if isinstance(start := build_start(study), Stop):
+                raise DataError(start.reason)
+            return self._send(start, board, now_s)
+        require(isinstance(request, Stop) or study.started is None, "the study has started; use flobc study stop")
+        return bool(study.cancellation or study.stop) or self._send(Stop(request.study, request.reason), board, now_s)
 
-    def _approve_version(self, version: FederationVersion, board: Board) -> bool:
+    def _approve_version(self, version: FederationVersion, board: Board, now_s: int) -> bool:
         if version in board.federation.versions:
             return True
         change = approve_version(self._keys.identity, version)
-        if not self._send(change, board):
+        if not self._send(change, board, now_s):
             return False
         # The board takes no record twice, because Kafka's operator could otherwise renew an approval.
         require(board.approvals.get(self._state.key) == change, "it has replaced its approval of this change before")
         return True
 
-    def _send(self, body: RecordBody, board: Board) -> bool:
+    def _send(self, body: RecordBody, board: Board, now_s: int) -> bool:
         """Publish a record, and return whether the board has it. **Raises** UsageError if the board would ignore it."""
-        require(self._state.federation.newest.find_card(self._state.key), "the site is no member of the federation")
         record = self._sign(body)
+        if is_new := self._is_new(record, board):
+            self._publisher.publish(record, self._state, board, now_s)
+        return not is_new
+
+    def _is_new(self, record: BoardRecord, board: Board) -> bool:
+        """Return whether the board lacks a record. **Raises** UsageError if it would ignore it."""
+        require(self._state.federation.newest.find_card(self._state.key), "the site is no member of the federation")
         if record.digest in board.seen:
-            return True
+            return False
         problem = apply_record(board, encode(record)).last_problem
         require(problem is None, str(problem))
-        self._link.publish(record)
-        return False
+        return True
 
     def _sign(self, body: RecordBody) -> BoardRecord:
         return sign_record(self._keys.identity, self._state.federation.id, body)
@@ -279,12 +384,12 @@ class SiteService:
     def _describe(self, site: Site, board: Board | None, now_s: int) -> Overview:
         state = self._state
         known = board or build_board(state.federation)
-        inputs = (site.policy, state, board)
+        inputs = (site.policy, site.checks, state, board, self._outcomes.outcomes)
         if inputs != self._views[0]:
             pending = (item.study for item in state.participations if item.proof is None and item.end is None)
             readable = (study for study in pending if not find_other_version(self._load_record(study)))
             views = describe_studies(site, state, known, map(self._load_proposal, readable))
-            self._views = (inputs, list(map(self._add_result, views)))
+            self._views = (inputs, [self._add_result(self._add_outcome(view)) for view in views])
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
         return Overview(
             name=self._keys.name,
@@ -295,17 +400,46 @@ class SiteService:
             slots=site.policy.slots,
             obstacle=find_obstacle(site, state, known),
             datasets=describe_datasets(site, state),
-            studies=tuple(map(self._add_progress, self._views[1])),
+            studies=tuple(map(self._add_progress, self._add_waits(self._views[1], site, known, now_s))),
             other_versions=list_other_versions(state, known),
             changes=describe_changes(known),
             ignored={str(defect): count for defect, count in known.ignored.items()},
             answers=self._answers,
-            problems=(*self._list_problems(known, now_s), *self._problems, *self._nodes.problems),
+            problems=(
+                *self._list_problems(site, known, now_s),
+                *self._problems,
+                *self._jobs.problems,
+                *self._nodes.problems,
+            ),
         )
+
+    def _add_waits(self, views: list[StudyView], site: Site, board: Board, now_s: int) -> Iterator[StudyView]:
+        state = self._state
+        waits = {
+            item.id: describe_wait(site, state, board, item, now_s) for item in list_unanswered(state, board, now_s)
+        }
+        for item in state.participations:
+            if item.study in state.approved or self._has_other_data(site, item):
+                waits[item.study] = "check" if item.study in state.approved else "steward"
+        for view in views:
+            changes = {"waits_for": waits.get(view.digest), "is_checking": self._jobs.is_checking(view.digest)}
+            yield view.model_copy(update=changes)
+
+    def _add_outcome(self, view: StudyView) -> StudyView:
+        outcome = self._outcomes.outcomes.get(view.digest)
+        if outcome is None:
+            return view
+        changes = {
+            "model": find_reported_model(outcome.reports),
+            "reported": tuple(sorted(outcome.reports)),
+            "awaited": outcome.awaited,
+            "ignored": tuple(map(str, outcome.ignored)),
+        }
+        return view.model_copy(update=changes)
 
     def _add_result(self, view: StudyView) -> StudyView:
         item = self._state.find(view.digest)
-        if item is None or item.proof is None or not item.finished_s:
+        if item is None or item.proof is None or not (item.finished_s and item.has_chain):
             return view
         folder = self._directory.public / RESULTS / view.name
         files = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file())
@@ -326,7 +460,7 @@ class SiteService:
             update={"progress": progress.model_copy(update={"site_table": None}), "site_table": table}
         )
 
-    def _list_problems(self, board: Board, now_s: int) -> Iterator[str]:
+    def _list_problems(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
         version = self._state.federation.newest
         card = version.find_card(self._state.key)
         if self._link.problem is not None:
@@ -335,7 +469,13 @@ class SiteService:
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
         for name, dataset in self._policy.datasets.items():
             if dataset.approve and (study := find_pause(self._state, name)):
-                yield f"{name} has no standing consent until a steward approves a study, because {study} crashed on it."
+                yield f"{name} has no standing consent until a steward approves a study, because {study} did not fit it."
+        for item in self._state.participations:
+            if self._has_other_data(site, item):
+                yield (
+                    f"The study {item.name} waits, because the data set {item.dataset} has changed since the site "
+                    f"consented; restore it, or accept the new data with: flobc study approve {item.name}"
+                )
         if card is None:
             yield f"The site is no member of {version.name}; a member adds its card with: flobc federation change"
             return
@@ -382,7 +522,8 @@ class SiteService:
                 own = view.sites.get(overview.name)
                 part = f"; here {own}" if own else ""
                 news[f"the study {view.name} of {view.proposer}: {view.stage}{part}"] = logging.INFO
-                for problem in view.progress.problems if view.progress else ():
+                findings = [item.sentence for item in view.check.findings] if view.check else []
+                for problem in (*findings, *view.ignored, *(view.progress.problems if view.progress else ())):
                     news[f"the study {view.name}: {problem}"] = logging.WARNING
         for message in news.keys() - self._logged:
             logger.log(news[message], "%s", message)

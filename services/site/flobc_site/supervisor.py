@@ -1,8 +1,9 @@
 """Runs the nodes of one study at one site, inside the study's sandbox or pod.
 
 **Theory of operation.** The supervisor starts a Redis, a ledger, a trainer and perhaps a validator, in the same way as
-``flobc up``. It watches the ledger, and reports what it sees in a file. At the last block, it stops the trainer and
-exports the model, which needs the task's code. The other nodes keep serving slower sites until the site stops the
+``flobc up``. It watches the ledger, and reports what it sees in a file. At the last block, it stops the trainer, and
+exports and measures the best model, which needs the task's code. A site that only measures has no node but the ledger.
+The other nodes keep serving slower sites until the site stops the
 study. If a node ends, the supervisor stops the others and ends too; the site then starts it again. All nodes resume
 from their disks, so there is only this one way to recover.
 """
@@ -26,27 +27,30 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import replace_atomically, write_atomically
 from flobc.adapters.grpc import TlsSettings
 from flobc.analysis.absences import read_attendance
+from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader
-from flobc.chain.readers.remote_ledgers import ASKING, LedgerReader, watch_ledgers
-from flobc.data.task_uri import PREFIX
-from flobc.errors import FlobcError, TransientError, describe_origin
+from flobc.chain.readers.remote_ledgers import ASKING, RemoteReader, watch_ledgers
+from flobc.errors import FlobcError, TransientError
 from flobc.extras import has_extra
-from flobc.model_export.export import export_folder
+from flobc.model_export.export import export_folder, read_model
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
-from flobc.preparation.data_shards import find_source
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
-from flobc.site.study_folder import CHAIN, MODEL, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
+from flobc.runtime.settings import KafkaCommand, read_settings
+from flobc.site.directory import MODEL
+from flobc.site.job_folder import MODELS
+from flobc.site.study_folder import CHAIN, MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
 from flobc.studies.chain_study import build_annotations
+from flobc.studies.checks import MAX_SENTENCE, Measurement
 from flobc.studies.documents import decode_document
 from flobc.studies.proof import StudyProof, read_proof
-from flobc.task_api.capabilities import DataDependentTask, has_capability
-from flobc.tasks.task_code import get_agreed_task
+from flobc.task_api.task import Vector
+from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
 
 _LOOK_S = 0.25
 _REVIEW_S = 10.0
@@ -54,9 +58,10 @@ _REVIEW_S = 10.0
 _QUIET_S = 60.0
 """A chain stands still if a round takes twice its timeout and this much more, which nodes need for their start."""
 _LOG_TAIL_BYTES = 8192
-_MAX_SENTENCE = 1000
 _MAX_PROBLEMS = 20
-_NO_RESULTS = "each site's test data is private; measure the model on yours with flobc model evaluate"
+_RESULTS_ELSEWHERE = "each site measures this best model of the study itself; see results.html in the study's export"
+_USED_DATA = "used-data"
+"""The folder with an empty file for each digest of the data set with which the nodes have run."""
 
 logger = logging.getLogger("flobc.supervisor")
 
@@ -67,7 +72,8 @@ class Supervisor:
     def __init__(self, given: Path, work: Path, data: Path) -> None:
         self._given = given
         self._work = work
-        self._data = data
+        self._job = Job(given, data)
+        self._has_result = (work / RESULT).exists()
         self._plan = Plan.model_validate_json((given / PLAN).read_bytes())
         files = given / "files"
         self._study = read_proof(decode_document(StudyProof, (files / "study").read_bytes(), "study"))
@@ -81,25 +87,26 @@ class Supervisor:
         os.environ.update(self._plan.environment)
         os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in files.iterdir()})
         os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
-        os.chdir(given / "code")
 
     def start(self) -> Launch | None:
         """Start Redis and the nodes. In each fork, return the node that it must become. **Raises** FlobcError."""
+        if not self._has_result:
+            self._require_data()
+            write_atomically(self._work / _USED_DATA / self._plan.data, [])
         for name in NODES:
             (self._work / name).mkdir(exist_ok=True)
         if "FLOBC_REDIS" not in os.environ:
             # Other studies share the machine's network.
             os.environ["FLOBC_REDIS_PASSWORD"] = password = secrets.token_hex()
             os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
-        if not (self._work / RESULT).exists():
+        if self._job.plan.trains and not self._has_result:
             self._roles.append("trainer")
         return fork_services(os.getppid(), [self._build_launch(role) for role in self._roles], self._study.genesis)
 
     def fail(self, error: Exception) -> int:
         """Report why the supervisor ends, and return its exit code."""
         logger.error("the study's nodes stop", exc_info=error)
-        failure = str(error) if isinstance(error, FlobcError) else describe_origin(error)
-        self._report(failure=failure[:_MAX_SENTENCE])
+        self._report(failure=describe_failure(error))
         return EXIT_STOPPED
 
     def run(self, stopping: threading.Event) -> int:
@@ -130,7 +137,10 @@ class Supervisor:
         }
         if role in ("trainer", "validator"):
             settings |= {"KEY": self._given / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
-            settings |= {"DATA_SETS": self._find_data(role), "DP_EPSILON": plan.dp_epsilon or 0}
+            data = self._job.find_data(TRAIN if role == "trainer" else VALIDATION)
+            settings |= {"DATA_SETS": data, "DP_EPSILON": plan.dp_epsilon or 0}
+        if self._study.proposed.proposal.start is not None:
+            settings["INITIAL_MODEL"] = self._given / MODELS
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
         libraries = ("torch",) if role == "trainer" and self._needs_torch() else ()
         return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service", *libraries))
@@ -142,10 +152,11 @@ class Supervisor:
         is_named = any(b"torch" in source for source in proposal.files.values())
         return has_extra("torch") and (is_named or not (proposal.files or task.startswith("synthetic")))
 
-    def _find_data(self, role: str) -> Path:
-        """Return a node's data directory. A task without code names the data set, and any other gets its folder."""
-        parent = self._data / ("train" if role == "trainer" else "validation")
-        return parent if self._study.genesis.task.startswith(f"{PREFIX}:") else parent / self._plan.dataset
+    def _require_data(self) -> None:
+        """Check that the data set is the one to which the site has consented (STUDY-18). **Raises** FlobcError."""
+        if self._job.hash_data() != self._plan.data:
+            self._report(has_other_data=True)
+            raise FlobcError(f"The data set {self._plan.dataset} has changed.")
 
     def _require_nodes(self) -> None:
         for role in self._roles:
@@ -158,7 +169,7 @@ class Supervisor:
         if height != self._progress.height:
             self._advanced_s = now_s
             self._report(height=height)
-        if height >= self._plan.rounds and "trainer" in self._roles:
+        if height >= self._plan.rounds and not self._has_result:
             self._export()
         # Only after the first block, so that the explorer does not delay it.
         elif height and self._progress.explorer is None and has_extra("explorer"):
@@ -166,6 +177,8 @@ class Supervisor:
             self._build_launch("explorer").start_alone()
         elif height and now_s > self._reviewed_s + _REVIEW_S:
             self._reviewed_s = now_s
+            if not self._has_result:
+                self._require_data()
             with closing(reader.reopen()) as chain:
                 self._watch.catch_up(chain.light_client, chain.block, chain.height)
                 notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
@@ -173,7 +186,7 @@ class Supervisor:
             self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
 
     def _list_problems(self) -> tuple[str, ...]:
-        if "trainer" not in self._roles:
+        if self._has_result:
             return ()
         problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
         quiet_s = _QUIET_S + 2 * self._study.genesis.params.sync.round_timeout_ms / 1000
@@ -181,7 +194,7 @@ class Supervisor:
             problems.append(f"There has been no new block for more than {quiet_s:.0f} s.")
             messages = {role: self._read_last_message(role) for role in self._roles}
             problems += [f"The {role} last warned: {message}" for role, message in messages.items() if message]
-        return tuple(problem[:_MAX_SENTENCE] for problem in problems[:_MAX_PROBLEMS])
+        return tuple(problem[:MAX_SENTENCE] for problem in problems[:_MAX_PROBLEMS])
 
     def _read_last_message(self, role: str) -> str:
         """Return the last warning or error in a node's log."""
@@ -199,25 +212,37 @@ class Supervisor:
 
     def _export(self) -> None:
         """Stop the trainer, so that its count of updates is final, and write the result."""
-        self._roles.remove("trainer")
+        self._roles = [role for role in self._roles if role != "trainer"]
         stop_processes([get_node(self._work, "trainer")])
-        genesis = self._study.genesis
-        task = get_agreed_task(genesis.task, genesis.code)
-        if has_capability(task, DataDependentTask):
-            task.describe_with(find_source(self._find_data("trainer"), self._plan.seed))
+        self._require_data()
         folder = self._work / "export"
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
+        kafka = read_settings(KafkaCommand).build_kafka("export")
         try:
-            with closing(LedgerReader([str(self._progress.ledger)], self._tls, genesis)) as reader:
-                export_folder(reader, folder / MODEL, self._plan.rounds, task, splits=_NO_RESULTS)
+            with closing(RemoteReader([str(self._progress.ledger)], self._tls, kafka, self._study.genesis)) as reader:
+                height = choose_height(reader)
+                export_folder(reader, folder / MODEL, height, self._job.task, splits=_RESULTS_ELSEWHERE)
                 export_chain(reader, folder / CHAIN, payloads=False)
+                model = read_model(reader, height)
         except TransientError as error:
             raise FlobcError(f"The model cannot be exported: {error}") from error
+        write_atomically(self._work / MEASUREMENT, [self._measure(model).model_dump_json().encode()])
+        self._require_data()
         with replace_atomically(self._work / RESULT) as file, zipfile.ZipFile(file, "w") as archive:
             for path in sorted(folder.rglob("*")):
                 archive.write(path, path.relative_to(folder))
         shutil.rmtree(folder)
+        self._has_result = True
+
+    def _measure(self, model: Vector) -> Measurement:
+        """Return the site's figures. A failure leaves a gap in the results, but does not cost the site its model."""
+        has_changed_data = len(list((self._work / _USED_DATA).glob("[!.]*"))) > 1
+        try:
+            return Measurement(figures=self._job.measure(model), has_changed_data=has_changed_data)
+        except Exception as error:  # the task's own metrics run here
+            logger.error("the model cannot be measured", exc_info=error)
+            return Measurement(failure=describe_failure(error), has_changed_data=has_changed_data)
 
     def _report(self, **changes: object) -> None:
         progress = self._progress.model_copy(update=changes)
@@ -253,7 +278,7 @@ def main() -> int:
     supervisor = Supervisor(given, work, data)
     try:
         node = supervisor.start()  # before any thread starts, which would rule out forks
-    except FlobcError as error:
+    except (FlobcError, OSError) as error:
         return supervisor.fail(error)
     if node is not None:
         del sys.argv[1:]

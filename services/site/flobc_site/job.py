@@ -1,0 +1,263 @@
+"""Tries a study on the site's data, and measures its model. This runs inside a sandbox or pod, without a network.
+
+As a program, it is the check before a consent (STUDY-18). For a study without training, the check already has all
+figures. After a training, the supervisor measures with the same class. All that is found here is exact, and may quote
+the data; the site decides what of it leaves.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+
+import numpy as np
+from flobc.results.figures import SiteFigures
+from flobc.results.measuring import Alone, describe_site, measure_site
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.data.task_uri import TaskUri
+from flobc.errors import DataError, FlobcError, describe_origin
+from flobc.frameworks.pytorch.device import set_device
+from flobc.host.process_memory import collecting_rarely
+from flobc.preparation.data_shards import find_source
+from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
+from flobc.privacy.dp_sgd import require_gradients
+from flobc.protocol.encoding import decode
+from flobc.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
+from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
+from flobc.studies.proposals import SCHEMA, find_options
+from flobc.studies.records import Proposal
+from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, StatefulTask, has_capability
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.task import Splits, Task, Vector
+from flobc.task_api.train_settings import decode_train_settings
+from flobc.tasks.task_code import get_agreed_task
+from flobc.user_code.importing import list_unmet
+
+TRAIN = "train"
+VALIDATION = "validation"
+"""The folders of the trainer's and of the validator's data set."""
+
+logger = logging.getLogger("flobc.job")
+
+
+class _MisfitError(Exception):
+    """The check cannot go on."""
+
+
+class Job:
+    """The study in the folder ``given``, with the data sets in ``data``. It sets this process's variables."""
+
+    def __init__(self, given: Path, data: Path) -> None:
+        self.plan = JobPlan.model_validate_json((given / JOB_PLAN).read_bytes())
+        self._proposal = decode(Proposal, (given / PROPOSAL).read_bytes())
+        self._genesis = self._proposal.genesis
+        self._options = find_options(self._proposal)
+        self._given = given
+        self._data = data
+        self._findings: list[Finding] = []
+        self._digest: tuple[object, str] = (None, "")
+        os.environ.update(self.plan.environment)
+        os.chdir(given / CODE)
+
+    def find_data(self, part: str) -> Path:
+        """Return a data directory. A task without code names the data set, and any other gets its folder."""
+        return self._data / part if self._options else self._data / part / self._proposal.dataset
+
+    def hash_data(self) -> str:
+        """Return the digest of the data set's files. They are read only if one seems changed. **Raises** OSError."""
+        root = self._data / TRAIN / self._proposal.dataset
+        files = sorted(_list_files(root))
+        stamps = [(path, found.st_size, found.st_ctime_ns) for path in files for found in [path.stat()]]
+        if stamps != self._digest[0]:
+            whole = hashlib.sha256()
+            for path in files:
+                with path.open("rb") as file:
+                    whole.update(bytes(path.relative_to(root)) + b"\0" + hashlib.file_digest(file, "sha256").digest())
+            self._digest = (stamps, whole.hexdigest())
+        return self._digest[1]
+
+    @cached_property
+    def task(self) -> Task:
+        """The study's task, with the trainer's data as its source. **Raises** whatever its code raises."""
+        return self._open_task(TRAIN)
+
+    def measure(self, vector: Vector | None) -> SiteFigures | None:
+        """Return the site's exact figures of a model, or of its data alone; None if the task shows no examples.
+
+        **Shapes**: (D,).
+        """
+        if has_capability(self.task, PartitionedTask):
+            return None
+        has_alone = vector is not None and self.plan.trains and self._proposal.compare_alone
+        return measure_site(
+            self.task,
+            self._splits,
+            vector,
+            rows="all" if self.plan.is_external else "test",
+            min_patients=self.plan.min_patients,
+            alone=self._plan_alone() if has_alone else None,
+        )
+
+    def check(self) -> Check:
+        """Return what stands in the way of the study. The check ends at its first error."""
+        data = ""
+        counted = Check()
+        with suppress(_MisfitError), self._examining("data"):
+            data = self.hash_data()
+            if self._options and self._proposal.schema:
+                self._check_table(self._options)
+            if self._options and self._proposal.kind == "description":  # this needs no model, and so no torch
+                counted = _count(describe_site(self._options, self.find_data(TRAIN), self.plan.min_patients))
+            else:
+                counted = self._check_task()
+        return counted.model_copy(update={"findings": tuple(self._findings), "data": data})
+
+    @contextmanager
+    def _examining(self, topic: Topic) -> Iterator[None]:
+        """Context manager: any error becomes a finding about this topic, and ends the check."""
+        try:
+            yield
+        except _MisfitError:
+            raise
+        except (Exception, SystemExit) as error:  # the study's own code runs here
+            logger.error("the check of the %s has failed", topic, exc_info=error)
+            is_import = any(isinstance(each, ImportError) for each in (error, error.__cause__))
+            sentence = describe_failure(error)
+            self._findings.append(Finding(topic="packages" if is_import else topic, level="error", sentence=sentence))
+            raise _MisfitError from error
+
+    def _warn(self, topic: Topic, sentence: str) -> None:
+        self._findings.append(Finding(topic=topic, level="warning", sentence=sentence[:MAX_SENTENCE]))
+
+    def _check_table(self, options: TaskUri) -> None:
+        from flobc.site.table_check import TableCheck  # noqa: PLC0415 - a study with code may lack the extra data
+
+        table = TableCheck(self.find_data(TRAIN) / options.path, Path(SCHEMA), options)
+        with self._examining("columns"):
+            table.require_columns()
+        with self._examining("codes"):
+            for topic, sentence in table.list_warnings():
+                self._warn(topic, sentence)
+
+    def _check_task(self) -> Check:
+        for unmet in list_unmet(self._proposal.requirements):
+            self._warn("packages", f"The study requires {unmet}; install this version.")
+        with self._examining("device"):
+            _choose_device()
+        with self._examining("packages"):
+            task = self.task
+        splits = self._splits
+        with self._examining("training"):
+            validate_same_model(task, self._genesis)
+        with self._examining("model"):
+            first = self._first
+        with self._examining("training"):
+            trained = self._take_step(first) if self.plan.trains and len(splits.train) else 0
+        if (figures := self.measure(first if self._proposal.kind == "validation" else None)) is not None:
+            counted = _count(figures)
+        elif self.plan.trains:
+            counted = Check(patients=trained, trained=trained)
+        else:
+            raise DataError("The task keeps its examples to itself, so a site can only train with it.")
+        if self.plan.has_validation or figures is None:
+            return counted.model_copy(update={"validated": self._count_validated(first)})
+        return counted
+
+    def _take_step(self, first: Vector) -> int:
+        """Train on one batch, and return the number of examples that the task states."""
+        if self._genesis.params.privacy.noise:
+            require_gradients(self.task)
+        settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
+        batch = self._splits.train[: settings.batch_size]
+        if has_capability(self.task, StatefulTask):
+            result, _ = self.task.train_with_state(first, batch, settings, 0, b"")
+        else:
+            result = self.task.train(first, batch, settings, 0)
+        if not np.isfinite(result.vector).all():
+            raise DataError("One training step gives weights that are not finite; check the data for missing values.")
+        return result.num_examples
+
+    def _count_validated(self, first: Vector) -> int:
+        part = VALIDATION if self.plan.has_validation else TRAIN
+        task = self._open_task(part)
+        splits = self._load(task, part)
+        if has_capability(task, PartitionedTask):
+            return task.evaluate(first, splits.validation).num_examples
+        return _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
+
+    def _open_task(self, part: str) -> Task:
+        _choose_device()
+        task = get_agreed_task(self._genesis.task, self._genesis.code)
+        if has_capability(task, DataDependentTask):
+            task.describe_with(find_source(self.find_data(part), self._proposal.seed))
+        return task
+
+    def _load(self, task: Task, part: str) -> Splits:
+        source = find_source(self.find_data(part), self._proposal.seed)
+        return task.load_partitions(source, 1) if has_capability(task, PartitionedTask) else task.load(source)
+
+    @cached_property
+    def _splits(self) -> Splits:
+        return self._load(self.task, TRAIN)
+
+    @cached_property
+    def _first(self) -> Vector:
+        model = self._genesis.model
+        if self._proposal.start is None:
+            return compute_first_model(self.task, model, self._proposal.seed)
+        digest = self._genesis.initial_model
+        vector = FileModels(self._given / MODELS).get(digest)
+        if vector is None or len(vector) != model.size or compute_model_digest(vector, model.chunk_size) != digest:
+            raise DataError(
+                f"The site lacks the study's first model, {digest.hex()[:12]}; get its folder from the proposer, and "
+                "put it into the folder models of the site's directory."
+            )
+        return vector
+
+    def _plan_alone(self) -> Alone:
+        is_private = self._genesis.params.privacy.noise  # a site alone needs no noise
+        settings = self.task.default_settings if is_private else decode_train_settings(self._genesis.training)
+        return Alone(self._first, [settings.at_round(height) for height in range(self._proposal.rounds)])
+
+
+def describe_failure(error: BaseException) -> str:
+    """Return an error as a sentence for the site's own people."""
+    return (str(error) if isinstance(error, FlobcError) else describe_origin(error))[:MAX_SENTENCE]
+
+
+def _count(figures: SiteFigures) -> Check:
+    flow = figures.flow
+    return Check(patients=flow.patients or 0, trained=flow.train or 0, validated=flow.validation or 0, figures=figures)
+
+
+def _choose_device() -> None:
+    set_device(os.environ.get("FLOBC_DEVICE", "cpu"))
+
+
+def _list_files(folder: Path) -> Iterator[Path]:
+    """Yield the readable files below a folder. Hidden ones belong to editors and file managers."""
+    for parent, folders, names in os.walk(folder):
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        paths = (Path(parent, name) for name in names if not name.startswith("."))
+        yield from (path for path in paths if path.is_file() and os.access(path, os.R_OK))
+
+
+@collecting_rarely()
+def main() -> None:
+    """Check the study in the folders that the command line names."""
+    given, work, data = map(Path, sys.argv[1:])
+    del sys.argv[1:]
+    write_atomically(work / CHECK, [Job(given, data).check().model_dump_json().encode()], flush=False)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,154 @@
+"""Runs the jobs that check studies on a site's data, and remembers what they have found.
+
+Nothing here is stored. A site that is killed checks again, and its state says what for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from flobc.errors import FlobcError
+from flobc.ports.sites import Assignment, Runner
+from flobc.site.directory import SiteDirectory
+from flobc.site.job_folder import JobFolder, JobPlan, build_failure
+from flobc.studies.board import Board
+from flobc.studies.checks import Check
+from flobc.studies.consent import Site, SiteState, choose_rows, list_to_check
+from flobc.studies.disclosure import Rows, judge_check
+from flobc.studies.policy import SitePolicy
+from flobc.studies.proposals import ProposedStudy
+
+JOB_PREFIX = "0-check-"
+"""The beginning of a job's name. No study's name begins with a digit."""
+FRESH_S = 600
+"""A site acts only on a check that is younger, because data changes. A steward's review takes about as long."""
+MAX_ATTEMPTS = 2
+"""A job may be killed once without a fault of the study, as when its machine is drained."""
+LONGEST_S = 12 * 3600
+"""A job that measures a large model on a processor may take a night. After that, it makes room for others."""
+
+
+@dataclass
+class _Job:
+    """The check of one study. ``since_s`` is the time of its newest start, or of its end."""
+
+    study: ProposedStudy
+    plan: JobPlan
+    assignment: Assignment
+    attempts: int = 0
+    since_s: int = 0
+    found: Check | None = None
+
+
+def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, rows: Rows) -> JobPlan:
+    """Return what the site tells a study's job or supervisor."""
+    dataset = policy.datasets[study.proposal.dataset]
+    trains = study.version.get_card(state.key).name in study.proposal.trainers
+    return JobPlan(
+        trains=trains,
+        is_external=rows.is_external,
+        min_patients=dataset.min_patients,
+        has_validation=trains and dataset.validation is not None,
+        environment=policy.environment,
+    )
+
+
+class StudyJobs:
+    """Compares the checks that a site needs with those that it has.
+
+    Attributes:
+        problems: Sentences about the jobs that do not run, from the last call of ``step``.
+    """
+
+    def __init__(self, directory: SiteDirectory, runner: Runner) -> None:
+        self._directory = directory
+        self._runner = runner
+        self._jobs: dict[bytes, _Job] = {}
+        self.problems: list[str] = []
+
+    def list_checks(self, policy: SitePolicy, state: SiteState) -> Mapping[bytes, Check]:
+        """Return the finished checks by study, with the findings about their numbers of patients."""
+        checks = {}
+        for digest, job in self._jobs.items():
+            name = job.study.proposal.dataset
+            if job.found is not None and name in policy.datasets:
+                others = (item for item in state.participations if item.dataset == name and item.study != digest)
+                earlier = {
+                    item.name: item.patients for item in others if item.is_exact and (item.report or not item.end)
+                }
+                checks[digest] = judge_check(job.found, policy.datasets[name], earlier, trains=job.plan.trains)
+        return checks
+
+    def is_checking(self, study: bytes) -> bool:
+        """Return whether a study's check runs, or waits for others to end."""
+        return study in self._jobs and self._jobs[study].found is None
+
+    def forget(self, study: bytes, before_s: float = float("inf")) -> None:
+        """Let a study be checked again, if its check has ended before this time."""
+        if (job := self._jobs.get(study)) and job.found is not None and job.since_s < before_s:
+            del self._jobs[study]
+
+    def step(self, site: Site, state: SiteState, board: Board, now_s: int) -> None:
+        """Start and stop jobs, and take their results. **Raises** FlobcError if the runner fails."""
+        started = {name: why for name, why in self._runner.list_started().items() if name.startswith(JOB_PREFIX)}
+        self.problems = [f"A check does not run: {why}" for why in started.values() if why]
+        wanted = [study for study in list_to_check(site, state, board, now_s) if self._can_read(site.policy, study)]
+        jobs = {study.id: self._find_job(site.policy, state, board, study) for study in wanted}
+        # A finished check stays, so that a steward can still read why the site has declined.
+        self._jobs = {digest: job for digest, job in self._jobs.items() if job.found is not None} | jobs
+        for job in jobs.values():
+            try:
+                self._advance(job, started, site.policy.slots, now_s)
+            except (FlobcError, OSError) as error:
+                self.problems.append(f"The check of {job.study.proposal.name} does not run: {error}")
+        working = {job.assignment.name for job in jobs.values() if job.attempts and job.found is None}
+        for name in started.keys() - working:
+            self._runner.stop(name)
+        for path in self._directory.jobs.glob("*"):
+            if path.name not in started:
+                JobFolder(path).remove()
+
+    def _can_read(self, policy: SitePolicy, study: ProposedStudy) -> bool:
+        dataset = policy.datasets.get(study.proposal.dataset)
+        paths = () if dataset is None else filter(None, (dataset.path, dataset.validation))
+        return dataset is not None and not any(map(self._runner.describe_missing, paths))
+
+    def _find_job(self, policy: SitePolicy, state: SiteState, board: Board, study: ProposedStudy) -> _Job:
+        """Return a study's job. It begins again if the policy now asks for another one."""
+        plan = plan_job(policy, state, study, choose_rows(state, board, study))
+        name = study.proposal.dataset
+        data = {f"train/{name}": policy.datasets[name].path}
+        if plan.has_validation:
+            data[f"validation/{name}"] = str(policy.datasets[name].validation)
+        job_name = f"{JOB_PREFIX}{study.id.hex()[:24]}"  # as long as the longest name of a study
+        folder = self._directory.jobs / job_name
+        assignment = Assignment(job_name, folder, 0, None, data, bool(study.proposal.files), is_job=True)
+        known = self._jobs.get(study.id)
+        return (
+            known if known and (known.plan, known.assignment) == (plan, assignment) else _Job(study, plan, assignment)
+        )
+
+    def _advance(self, job: _Job, started: dict[str, str | None], slots: int, now_s: int) -> None:
+        name = job.assignment.name
+        folder = JobFolder(job.assignment.folder)
+        if job.found is not None:
+            return
+        if job.attempts:
+            job.found = folder.read_check() or self._find_failure(job, now_s, is_started=name in started)
+        if job.found is not None:
+            job.since_s = now_s
+        elif name not in started and len(started) < slots:
+            folder.create(job.study.proposal, job.plan, self._directory.list_models())
+            self._runner.start(job.assignment)
+            started[name] = None
+            job.attempts += 1
+            job.since_s = now_s
+
+    def _find_failure(self, job: _Job, now_s: int, *, is_started: bool) -> Check | None:
+        log = f"see the log of {job.assignment.name}"
+        if is_started and now_s > job.since_s + LONGEST_S:
+            return build_failure(f"The check took more than {LONGEST_S // 3600} hours; {log}.")
+        if not is_started and job.attempts >= MAX_ATTEMPTS:
+            return build_failure(f"The check keeps ending without a result, perhaps for lack of memory; {log}.")
+        return None

@@ -1,0 +1,59 @@
+"""Keeps what the sites have signed about the end of each study, so that it outlasts the board."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.errors import RemoteProtocolError
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.identity import Identity
+from flobc.studies.board import Board, BoardStudy
+from flobc.studies.consent import Participation, SiteState
+from flobc.studies.proof import StudyProof, build_proof
+from flobc.studies.records import sign_record
+from flobc.studies.reports import Outcome, OutcomeProof, read_outcome
+
+
+class OutcomeFiles:
+    """One file for each study that has started, in ``folder``. A record that is once in it stays.
+
+    Attributes:
+        outcomes: What the files say, by study.
+    """
+
+    def __init__(self, folder: Path, identity: Identity) -> None:
+        self._folder = folder
+        self._identity = identity
+        self._sources: dict[bytes, tuple[BoardStudy | None, Participation | None]] = {}
+        self.outcomes: Mapping[bytes, Outcome] = {}
+
+    def update(self, state: SiteState, board: Board) -> None:
+        """Add the board's new records, and the site's own. **Raises** OSError, DataError."""
+        own = {item.study: item for item in state.participations if item.proof and not item.other_version}
+        for digest in {**board.studies, **own}:
+            study, item = sources = (board.studies.get(digest), own.get(digest))
+            if sources == self._sources.get(digest):
+                continue
+            listed = build_proof(board.federation, study.started) if study and study.started else None
+            if (proof := item.proof if item else listed) is not None:
+                is_same = listed is not None and listed.consents == proof.consents  # a board can show another Start
+                self._store(digest, proof, study if is_same else None, item)
+            self._sources[digest] = sources
+
+    def _store(self, digest: bytes, proof: StudyProof, study: BoardStudy | None, item: Participation | None) -> None:
+        path = self._folder / digest.hex()
+        stored = None
+        with suppress(FileNotFoundError, RemoteProtocolError):
+            stored = decode(OutcomeProof, path.read_bytes())
+        before = stored if stored and stored.study.consents == proof.consents else OutcomeProof(proof, (), ())
+        bodies = () if item is None else (item.report, item.end)
+        signed = [sign_record(self._identity, proof.federation.id, body) for body in bodies if body is not None]
+        records = {(each.site, each.kind): each for each in (*(study.final if study else ()), *before.records, *signed)}
+        ignored = {*before.ignored, *(study.ignored if study else ())}
+        after = OutcomeProof(before.study, tuple(records[key] for key in sorted(records)), tuple(sorted(ignored)))
+        if after != stored:
+            write_atomically(path, [encode(after)])
+        self.outcomes = {**self.outcomes, digest: read_outcome(after)}
