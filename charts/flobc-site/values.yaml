@@ -12,6 +12,8 @@ slots: 1
 datasets: {}
 # From site.yaml: environment variables for the nodes of studies.
 environment: {}
+# From site.yaml: further servers to which studies may connect.
+hosts: []
 
 # From secrets.json: the site's identity.
 secrets:
@@ -69,7 +71,7 @@ nodeSelector: {}
 # The tolerations of the site and its studies.
 tolerations: []
 
-# The pod that answers proposals.
+# The pod that answers proposals, and is the proxy of studies.
 site:
   # Its requests and limits.
   resources:
@@ -99,14 +101,12 @@ studies:
 
 # NetworkPolicies. They require a network plugin that enforces them.
 networkPolicy:
-  # Whether to create them.
+  # Whether to create them. Without them, a study's code can connect anywhere.
   enabled: true
   # The clients of validators, as `from` in a NetworkPolicy; [] means all. They always need a member's certificate.
   peers: []
   # The clients of metrics, as `from` in a NetworkPolicy; [] means none.
   monitoring: []
-  # More rules of `egress` for studies. By default they reach only DNS and the ports in the federation file.
-  extraEgress: []
 
 # A PodMonitor for the Prometheus Operator.
 podMonitor:

@@ -303,9 +303,13 @@ def _list_cautions(review: Review) -> Iterator[str]:
     if review.view.stage != "proposed":
         return
     if proposal.files:
-        yield "the code can send the data set anywhere, and can evade any noise; only your review prevents this"
+        yield (
+            "even in a sandbox, the code can send the data set to Kafka, other sites and the policy's hosts, and can "
+            "evade any noise; only your review prevents this"
+        )
     if review.study.pretrained:
         yield f"the site downloads {review.study.pretrained} from the hub, where its author can change it"
+        yield "the download fails unless site.yaml lists the hub under hosts, or shares a cache (flobc docs sites)"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
     for name, size in proposal.sizes.items():

@@ -70,11 +70,15 @@ class HttpProxy:
                 reason = str(error)
             else:
                 return
+        self.raise_refusal(server, reason)
+        raise TransientError(
+            f"Cannot reach {server} through the HTTP proxy at {self.address} ({reason}); trying again.", _RETRY_DELAY_S
+        )
+
+    def raise_refusal(self, server: str, reason: str) -> None:
+        """**Raises** UsageError if ``reason``, the text of an error of ``connect``, is a refusal by the proxy."""
         if refusal := _REFUSED.match(reason):
             raise UsageError(
                 f"The HTTP proxy at {self.address} refuses a tunnel to {server} ({refusal[1]}); correct its user and "
                 "password, or ask its operator to allow CONNECT to this host and port."
             )
-        raise TransientError(
-            f"Cannot reach {server} through the HTTP proxy at {self.address} ({reason}); trying again.", _RETRY_DELAY_S
-        )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol
@@ -20,6 +20,20 @@ validator serve metrics on PORT, PORT + 1 and PORT + 2. SIGTERM stops it.
 """
 JOB = "flobc_site.job"
 """The program of a job: ``python -m JOB INPUT WORK DATA``. It runs once, writes a file in WORK, and exits with 0."""
+METRICS_ROLES = ("ledger", "trainer", "validator")
+"""The nodes that serve metrics, in the order of their ports."""
+PORTS = "STUDY_PORTS"
+"""The variable with the ports of 127.0.0.1 that the site forwards into a sandbox, and that the supervisor must use.
+
+It is a JSON object with keys such as ``ledger``, ``explorer`` and ``trainer metrics``.
+"""
+PROXY_PORT = 3128
+"""The usual port of a proxy. The NetworkPolicies let a study's pod connect only to this port of the site's pod."""
+CLOSED_PORT = 3129
+"""A port of the site's pod that a study's pod reaches only while its NetworkPolicy has no effect."""
+EXIT_NO_PROXY = 69
+EXIT_NOT_ISOLATED = 78
+"""The exit codes of a pod that cannot reach the first port, and of one that can reach the second (sysexits.h)."""
 
 
 @dataclass(frozen=True)
@@ -72,6 +86,25 @@ class Runner(Protocol):
 
     def stop(self, name: str) -> None:
         """Ask a study to stop. The caller repeats this until ``list_started`` lacks it."""
+
+    def list_refusals(self) -> Sequence[str]:
+        """Return sentences about the connections that studies and jobs were recently refused."""
+
+
+class Proxy(Protocol):
+    """The site's HTTP proxy, which is the only route out of a sandbox or a study's pod."""
+
+    def admit(self, assignment: Assignment, address: str) -> Mapping[str, str]:
+        """Create a login, and return the variables with which programs use it at the proxy's ``host:port``.
+
+        A study's input must exist. **Raises** FlobcError, OSError.
+        """
+
+    def dismiss(self, name: str) -> None:
+        """End the login and the connections of a study or a job, if it has any."""
+
+    def list_refusals(self) -> Sequence[str]:
+        """See ``Runner``."""
 
 
 class Inbox(Protocol):

@@ -73,6 +73,11 @@ class Plan(BaseModel):
     dp_epsilon: float | None
     environment: dict[str, str]
 
+    @property
+    def other_validators(self) -> tuple[str, ...]:
+        """The addresses of the other sites' validators."""
+        return self.validators[1:] if self.listen else self.validators
+
 
 class Progress(BaseModel):
     """What a study's supervisor sees. The texts may quote the site's data, so they stay at the site.
@@ -150,6 +155,10 @@ class StudyFolder:
             (self.input / name).write_bytes(content)
         with suppress(OSError):  # the study's code may have put anything there
             (self.work / PROGRESS).unlink()
+
+    def read_plan(self) -> Plan:
+        """Return the plan that ``write_input`` has written."""
+        return Plan.model_validate_json((self.input / PLAN).read_bytes())
 
     def read_progress(self) -> Progress:
         """Return what the supervisor has reported since its start."""
@@ -253,6 +262,6 @@ def _split_access(kafka: KafkaAccess) -> tuple[dict[str, str], dict[str, bytes]]
     for name, value in kafka:
         if isinstance(value, Path):
             files[name] = value.read_bytes()
-        elif value is not None:
+        elif value is not None and name != "http_proxy":  # nodes use the site's own proxy
             variables[f"FLOBC_{name.upper()}"] = value.get_secret_value() if isinstance(value, SecretStr) else value
     return variables, files

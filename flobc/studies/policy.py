@@ -13,6 +13,7 @@ from flobc.config.value_types import choice, number, text, whole
 from flobc.config.yaml_loader import parse_document
 from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.params import PICO, PrivacyParams
+from flobc.studies.allowed_hosts import ALLOWED_HOST
 from flobc.studies.proposals import ProposedStudy
 from flobc.task_api.train_settings import decode_train_settings
 
@@ -82,6 +83,7 @@ class SitePolicy(FileModel):
         datasets: The data sets by name.
         environment: Variables for the nodes of every study, which inherit almost none from the site.
         readable: Further paths that every study may read, such as a cache of pretrained models.
+        hosts: Further servers to which every study and job may connect, such as a hub of models.
         sandbox: With ``none``, a machine runs approved code with all rights of the site.
     """
 
@@ -89,6 +91,7 @@ class SitePolicy(FileModel):
     datasets: dict[str, DatasetPolicy] = Field(default_factory=dict)
     environment: dict[str, Annotated[str, parsed(text("a value"))]] = Field(default_factory=dict)
     readable: tuple[Annotated[str, parsed(text("a path"))], ...] = ()
+    hosts: tuple[Annotated[str, parsed(ALLOWED_HOST)], ...] = ()
     sandbox: Annotated[Literal["bubblewrap", "none"], parsed(choice("bubblewrap", "none"))] = "bubblewrap"
 
     @model_validator(mode="after")
@@ -97,6 +100,13 @@ class SitePolicy(FileModel):
         for name, item in self.datasets.items():
             if item.epsilon is not None and sum(_overlap(item.path, path) for path in paths) > 1:
                 raise ValueError(f"has a second path to the data of {name}, which would evade its budget; remove it.")
+        return self
+
+    @model_validator(mode="after")
+    def _check_environment(self) -> Self:
+        for name in self.environment:
+            if name.upper() in ("FLOBC_HTTP_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"):
+                raise ValueError(f"sets {name} for studies, which connect through the site; set it for the site.")
         return self
 
 

@@ -40,6 +40,25 @@ ROUNDS = 6
 HELD_HEIGHT = 2
 OTHER_DATA = "rows of the second data set"
 SMALL = {"requests": {"cpu": "20m", "memory": "128Mi"}}
+REACH = """
+import os, socket, sys
+from flobc.ports.http_proxy import HttpProxy
+from flobc.ports.tls_diagnosis import connect_directly
+
+def ask_name_server(host):
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(5)
+        client.sendto(bytes.fromhex("0001 0100 0001 0000 0000 0000 0474657374 00 0001 0001"), (host, 53))  # A of "test"
+        client.recv(512)
+
+way, address = sys.argv[1:]
+ways = {"directly": connect_directly, "dns": ask_name_server}
+try:
+    (ways.get(way) or HttpProxy.from_url(os.environ["FLOBC_HTTP_PROXY"]).connect)(address)
+    print("reached")
+except OSError:
+    pass
+"""
 
 
 @dataclass(frozen=True)
@@ -216,6 +235,28 @@ def propose(federation: Federation, study: str, *words: str) -> str:
     return federation.ask("north", "researcher", "study", "propose", study, *words, *terms).stdout.strip()
 
 
+def check_network(federation: Federation, pod: str) -> None:
+    """A study's pod of south reaches neither Kafka nor DNS by itself, although the site's pod does."""
+
+    def reaches(source: str, way: str, address: str) -> bool:
+        return "reached" in federation.kafka.kubectl("exec", source, "--", "python", "-c", REACH, way, address)
+
+    kafka = f"{federation.kafka.name}-kafka.{NAMESPACE}.svc"
+    kafka_ip = federation.run_at("south", "python", "-c", f"import socket; print(socket.gethostbyname({kafka!r}))")
+    name_server = federation.run_at("south", "grep", "^nameserver", "/etc/resolv.conf").split()[1]
+    for way, address in (("directly", f"{kafka_ip.strip()}:9092"), ("dns", name_server)):
+        assert reaches("south-site-0", way, address)
+        assert not reaches(pod, way, address)
+    assert reaches(pod, "proxy", f"{kafka}:9092")
+    assert not [problem for problem in federation.read_overview("south").problems if "refused" in problem]
+    metrics = "127.0.0.1:9100"
+    assert reaches("south-site-0", "directly", metrics)
+    assert not reaches(pod, "proxy", metrics)
+    federation.wait_until(
+        "south reports the refusal", lambda: metrics in " ".join(federation.read_overview("south").problems)
+    )
+
+
 def test_a_table_without_code_runs_under_standing_consent(federation: Federation) -> None:
     propose(federation, "table", "--label", "label")
     federation.finish("table")
@@ -232,9 +273,11 @@ def test_approved_code_sees_only_its_data_and_resumes_after_its_site_was_deleted
         federation.ask(site, "steward", *approve)
     federation.wait_until(f"block {HELD_HEIGHT}", lambda: federation.read_height("south", "code") >= HELD_HEIGHT)
 
+    pod = "south-site-study-code"
+    check_network(federation, pod)
+
     before = federation.list_study_pods()
     federation.kafka.kill("south-site-0")
-    pod = "south-site-study-code"
     federation.wait_until(
         "south has a new pod", lambda: federation.list_study_pods().get(pod) not in (None, before[pod])
     )

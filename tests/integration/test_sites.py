@@ -3,8 +3,10 @@
 import faulthandler
 import json
 import re
+import select
 import socket
 import ssl
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -19,7 +21,15 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 SITES = ("north", "south", "west")
 PROBE = """
-import json, os, pathlib, time
+import json, os, pathlib, socket, time
+from flobc.ports.http_proxy import HttpProxy
+
+def can_connect(connect, address):
+    try:
+        connect(address).close()
+    except OSError:
+        return False
+    return True
 
 def can_read(path):
     try:
@@ -37,6 +47,10 @@ class Probing(SoftmaxRegression):
             "can write data": os.access(source.directory, os.W_OK),
             "variables": [path for path in others if can_read(path) and b"SITE_ONLY" in open(path, "rb").read()],
         }}
+        if os.path.exists("/study/input"):  # the researcher's command loads the task too
+            proxy = HttpProxy.from_url(os.environ["https_proxy"])
+            seen["connects directly"] = can_connect(socket.create_connection, ("127.0.0.1", {port}))
+            seen["connects by proxy"] = can_connect(proxy.connect, "127.0.0.1:{port}")
         print("probe", json.dumps(seen))
         return super().load(source)
 
@@ -64,8 +78,9 @@ def federation(tmp_path_factory):
                     (folder / "data" / name / dataset).mkdir(parents=True)
                     (folder / "data" / name / dataset / "rows.txt").write_text(f"the {dataset} of {name}")
                 datasets = " ".join(f"--dataset {each}=data/{name}/{each}" for each in ("patients", "genomes"))
+                host = "localhost" if name == "north" else "127.0.0.1"  # nodes reach only a name through the proxy
                 sites.run(
-                    f"flobc site init {name} {datasets} --address 127.0.0.1:{port + 2 * number} --approve without-code"
+                    f"flobc site init {name} {datasets} --address {host}:{port + 2 * number} --approve without-code"
                 )
             made = sites.ask(
                 f"flobc federation new trial */*.card --kafka sasl_ssl://{kafka.address} --kafka-ca {kafka.ca}"
@@ -78,20 +93,36 @@ def federation(tmp_path_factory):
         kafka.server.stop()
 
 
+@pytest.fixture
+def other_server():
+    """Any other server on the sites' machine."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener
+
+
+def is_serving(address):
+    try:
+        with urllib.request.urlopen(f"http://{address}") as answer:
+            return answer.status == 200
+    except OSError:
+        return False
+
+
 def read_probes(log: Path):
     messages = (json.loads(line)["message"] for line in log.read_text().splitlines() if line.startswith("{"))
     return [json.loads(message.removeprefix("probe ")) for message in messages if message.startswith("probe ")]
 
 
-def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation):
+def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, other_server):
     """STUDY-7, STUDY-8."""
     sites, kafka, identifier, port = federation
     folder = sites.folder
     private = [f"{name}/{file}" for name in SITES for file in ("secrets.json", "state.json")]
     paths = [str(folder / path) for path in (*private, "data/south/genomes/rows.txt", "data/north/patients/rows.txt")]
+    other_port = other_server.getsockname()[1]
     (folder / "code").mkdir()
     (folder / "code" / "task.py").write_text(
-        (ROOT / "examples" / "numpy_task.py").read_text() + PROBE.format(paths=paths)
+        (ROOT / "examples" / "numpy_task.py").read_text() + PROBE.format(paths=paths, port=other_port)
     )
     terms = "--dataset patients --rounds 5 --round-timeout 1h --purpose 'Look around' --dir north"
     digest = sites.ask(f"flobc study propose probe code/task.py {terms}")["digest"]
@@ -101,9 +132,16 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation):
     sites.wait_for("south", "probe", lambda view: view.progress and view.progress.height == 2)
 
     expected = {"own data": True, "readable": [], "can write data": False, "variables": []}
+    expected |= {"connects directly": False, "connects by proxy": False}
     for role in ("trainer", "validator"):
         assert read_probes(folder / "south/studies/probe/work" / f"{role}.log")[0] == expected
     assert all(Path(path).read_bytes() for path in paths), "outside the sandbox, all of them can be read"
+    refusal = f"The study probe was refused a connection to 127.0.0.1:{other_port};"
+    assert [problem[: len(refusal)] for problem in sites.read("south").problems] == [refusal]
+    assert refusal in (folder / "south.log").read_text()
+    assert refusal in " ".join(sites.run("flobc doctor --dir south", code=1).split())
+    explorer = sites.wait_for("south", "probe", lambda view: view.progress.explorer).progress.explorer
+    wait_until(lambda: is_serving(explorer), "The explorer's answer outside its sandbox")
     card = json.loads((folder / "south" / "south.card").read_text())
     with socket.create_connection(("127.0.0.1", port + 2)) as connection:
         context = ssl.create_default_context(cadata=card["certificate"])
@@ -126,7 +164,8 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation):
     sites.start("south")
     assert json.loads((folder / "south" / "state.json").read_text()) == before
     assert sites.read("south").ignored == {"malformed": 1, "replayed": 1, "forged": 1, "oversized": 1}
-    assert "1 forged" in sites.run("flobc doctor --dir south")
+    wait_until(lambda: sites.read("south").problems, "The refusal of the resumed study")
+    assert "1 forged" in sites.run("flobc doctor --dir south", code=1)
 
     for name in SITES:
         (folder / "data" / name / "patients" / "gate").touch()
@@ -135,6 +174,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation):
     assert {trainer["name"]: trainer["rounds"] for trainer in report["trainers"]} == dict.fromkeys(SITES, 5)
     assert sites.ask("flobc verify probe/chain.flobc.zip")["height"] == 5
     wait_until(lambda: not (folder / "south" / "studies" / "probe").exists(), "The removal of the study's keys")
+    assert not select.select([other_server], [], [], 0)[0], "the study's code has reached another server"
 
 
 def test_a_budget_holds_across_studies(federation):

@@ -42,6 +42,9 @@ class RecordingRunner:
     def describe_missing(self, path):
         return f"{path} is missing" if path in self.missing else None
 
+    def list_refusals(self):
+        return []
+
     def list_started(self):
         return dict.fromkeys(self.running)
 

@@ -1,5 +1,5 @@
 {{/* The template of a study's pod. flobc/adapters/kubernetes/study_pods.py adds the command, the owner, the mounts of
-     the study's folders and data sets, and the port of its slot. */}}
+     the study's folders and data sets, the port of its slot, and the login for the site's proxy. */}}
 {{- define "site.studyPod" -}}
 {{- $studies := .Values.studies -}}
 {{- $port := include "site.port" . | int -}}
@@ -12,6 +12,8 @@ spec:
   {{- include "site.pod" . | nindent 2 }}
   serviceAccountName: {{ include "site.name" . }}-study
   automountServiceAccountToken: false
+  dnsPolicy: None # the site's proxy resolves names; a query of the pod's own fails at once
+  dnsConfig: {nameservers: [127.0.0.1]}
   restartPolicy: Never # the site replaces a pod that has ended
   shareProcessNamespace: true # the pause container then is process 1, and reaps the detached nodes
   terminationGracePeriodSeconds: 30
@@ -54,6 +56,9 @@ spec:
   containers:
     - name: study
       {{- include "site.image" . | nindent 6 }}
+      {{- if .Values.networkPolicy.enabled }}
+      command: [python, -P, -m, flobc_site.pod_entry]
+      {{- end }}
       env:
         - {name: FLOBC_REDIS, value: "127.0.0.1:6379"}
         - {name: FLOBC_METRICS, value: "0.0.0.0:9100"}

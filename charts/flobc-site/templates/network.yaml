@@ -28,9 +28,8 @@ spec:
     {{- end }}
 {{- end }}
 {{- if $policy.enabled }}
-{{- $members := include "site.members" . | fromJson }}
 ---
-# Egress stays open, because the address of the Kubernetes API is unknown here. This pod runs no code of studies.
+# Egress stays open, because a policy cannot name hosts. This pod runs no code of studies, and its proxy checks names.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -40,8 +39,13 @@ spec:
   podSelector:
     matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 6 }}
   policyTypes: [Ingress]
-  {{- with $policy.monitoring }}
   ingress:
+    # The proxy, and the port at which a study's pod checks that its own policy has effect.
+    - from:
+        - podSelector:
+            matchLabels: {{- include "site.selector" $study | nindent 14 }}
+      ports: [{port: 3128, protocol: TCP}, {port: 3129, protocol: TCP}]
+  {{- with $policy.monitoring }}
     - from: {{ toJson . }}
       ports: [{port: 9100, protocol: TCP}]
   {{- end }}
@@ -55,7 +59,24 @@ spec:
   podSelector:
     matchLabels: {{- include "site.selector" $study | nindent 6 }}
   policyTypes: [Ingress, Egress]
-  {{- if or $port $policy.monitoring }}
+  # Only the site's proxy. Not even DNS, because queries can carry data to any name server.
+  egress:
+    - to:
+        - podSelector:
+            matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 14 }}
+      ports: [{port: 3128, protocol: TCP}]
+{{- if or $port $policy.monitoring }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-nodes
+  labels: {{- include "site.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "site.selector" $study | nindent 6 }}
+    matchExpressions: [{key: flobc/job, operator: DoesNotExist}]
+  policyTypes: [Ingress]
   ingress:
     {{- if $port }}
     - from: {{ toJson $policy.peers }}
@@ -65,21 +86,5 @@ spec:
     - from: {{ toJson . }}
       ports: [{port: 9100, endPort: 9102, protocol: TCP}]
     {{- end }}
-  {{- end }}
-  egress:
-    - ports:
-        - {port: 53, protocol: UDP}
-        - {port: 53, protocol: TCP}
-        {{- range regexFindAll ":[0-9]+(,|$)" $members.kafka -1 | uniq }}
-        - {port: {{ trimAll ":," . }}, protocol: TCP}
-        {{- end }}
-        {{- $firsts := list $port }}
-        {{- range $members.cards }}{{ $firsts = append $firsts (splitList ":" .address | last | int) }}{{ end }}
-        # Cards do not say how many slots a site has; this allows 32.
-        {{- range $firsts | compact | uniq }}
-        - {port: {{ . }}, endPort: {{ add . (max 32 $slots) -1 | min 65535 }}, protocol: TCP}
-        {{- end }}
-    {{- with $policy.extraEgress }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{- end }}
 {{- end }}

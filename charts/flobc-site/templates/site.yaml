@@ -3,7 +3,7 @@
 {{- $ids := dict "root" . "role" "site" -}}
 {{- $kafka := .Values.kafka -}}
 {{- $config := dict "federation.json" .Values.federation -}}
-{{- $_ := set $config "site.yaml" (pick .Values "slots" "datasets" "environment" | toPrettyJson) -}}
+{{- $_ := set $config "site.yaml" (pick .Values "slots" "datasets" "environment" "hosts" | toPrettyJson) -}}
 {{- $_ := set $config "study-pod.json" (include "site.studyPod" . | fromYaml | toPrettyJson) -}}
 {{- $secrets := dict -}}
 {{- if not .Values.existingSecret }}{{ $_ := set $secrets "secrets.json" (pick .Values "secrets" | toJson | b64enc) }}{{ end -}}
@@ -83,11 +83,14 @@ spec:
             - --namespace={{ .Release.Namespace }}
             - --pod=$(POD_NAME)
             - --uid=$(POD_UID)
+            - --ip=$(POD_IP)
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_UID
               valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- if or $kafka.password $kafka.existingSecret }}
             - {name: FLOBC_KAFKA_PASSWORD_FILE, value: /secrets/password}
             {{- end }}
@@ -96,6 +99,7 @@ spec:
             {{- end }}
           ports:
             - {name: metrics, containerPort: 9100}
+            - {name: proxy, containerPort: 3128}
           # Not whether Kafka answers, because commands need a ready pod, and a steward must be able to withdraw.
           readinessProbe:
             tcpSocket: {port: metrics}

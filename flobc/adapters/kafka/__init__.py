@@ -9,6 +9,7 @@ from flobc.adapters.kafka.admin import (
     ensure_topic,
     get_version,
     get_wanted_in_sync,
+    list_brokers,
     list_volumes,
     read_socket_buffers,
 )
@@ -30,6 +31,7 @@ __all__ = [
     "ensure_topic",
     "get_version",
     "get_wanted_in_sync",
+    "list_brokers",
     "list_volumes",
     "read_newest",
     "read_socket_buffers",

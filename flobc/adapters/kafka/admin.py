@@ -106,6 +106,12 @@ def _create(
     )
 
 
+def list_brokers(settings: KafkaSettings) -> list[str]:
+    """Return the ``host:port`` that each broker advertises to this client. **Raises** TransientError, UsageError."""
+    with _asking(settings, "list the brokers") as admin:
+        return [f"{broker['host']}:{broker['port']}" for broker in admin.describe_cluster()["brokers"]]
+
+
 def get_wanted_in_sync(copies: int) -> int:
     """Return how many copies must have a record before it counts: two, unless one broker's loss would stop writes."""
     return 2 if copies >= COPIES else 1

@@ -11,7 +11,7 @@ import copy
 import math
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -20,10 +20,12 @@ from kubernetes.client.exceptions import ApiException
 
 from flobc.adapters.kubernetes.client import SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
 from flobc.errors import UsageError
-from flobc.ports.sites import Assignment
+from flobc.ports.sites import EXIT_NO_PROXY, EXIT_NOT_ISOLATED, PROXY_PORT, Assignment, Proxy
 
 STUDY = "flobc/study"
 """The label with a pod's study."""
+JOB_LABEL = "flobc/job"
+"""The label of a job's pod, to which the NetworkPolicies let nothing connect."""
 CACHE_S = 1.0
 """How long an answer of the API is reused. A site asks several times a second."""
 BACKOFF_S = 20.0
@@ -37,6 +39,11 @@ _CLAIM_PATH = re.compile(r"claim:([a-z0-9][a-z0-9.-]*)(?:/(.*))?")
 _FILE = re.compile(r".*[^/]\.[A-Za-z][A-Za-z0-9]*")
 _STARTING = ("ContainerCreating", "PodInitializing")
 _SLOW_START_S = 120.0
+_NETWORK_PROBLEMS = {
+    EXIT_NOT_ISOLATED: "runs no code, because its NetworkPolicy has no effect; use a network plugin that enforces it, "
+    "and let no other policy allow egress from this pod",
+    EXIT_NO_PROXY: f"cannot reach the site's proxy; allow connections to port {PROXY_PORT} of the site's pod",
+}
 
 
 @dataclass(frozen=True)
@@ -46,6 +53,7 @@ class SitePod:
     namespace: str
     name: str
     uid: str
+    ip: str
     root: Path
 
 
@@ -62,11 +70,18 @@ class PodRunner:
     """The port ``Runner`` on Kubernetes. ``template`` is a Pod whose first container runs the supervisor."""
 
     def __init__(
-        self, cluster: Cluster, site: SitePod, template: Mapping[str, Any], clock: Callable[[], float] = time.monotonic
+        self,
+        cluster: Cluster,
+        site: SitePod,
+        template: Mapping[str, Any],
+        proxy: Proxy,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._core = cluster.core
         self._site = site
         self._template = template
+        self._proxy = proxy
+        self._logins: dict[str, Mapping[str, str]] = {}
         self._clock = clock
         self._started: dict[str, str | None] = {}
         self._listed_s = -math.inf
@@ -99,6 +114,11 @@ class PodRunner:
     def start(self, assignment: Assignment) -> None:
         """Create the study's pod."""
         pod = self._build_pod(assignment)
+        if assignment.name not in self._logins:  # a failed attempt may yet create a pod with the earlier login
+            host = f"[{self._site.ip}]" if ":" in self._site.ip else self._site.ip
+            self._logins[assignment.name] = self._proxy.admit(assignment, f"{host}:{PROXY_PORT}")
+        variables = self._logins[assignment.name].items()
+        pod["spec"]["containers"][0]["env"] += [{"name": name, "value": value} for name, value in variables]
         self._stopping.discard(assignment.name)
         self._listed_s = -math.inf  # also after an error, because the pod may exist nevertheless
         with in_our_words(f"create the pod {pod['metadata']['name']}", SITE_RIGHTS):
@@ -117,6 +137,10 @@ class PodRunner:
                     raise
         self._stopping.add(name)
 
+    def list_refusals(self) -> Sequence[str]:
+        """Return what the proxy has refused. Only the network plugin sees a connection that avoids the proxy."""
+        return self._proxy.list_refusals()
+
     def _refresh(self) -> None:
         selector = ",".join(f"{key}={value}" for key, value in self._template["metadata"]["labels"].items())
         with in_our_words(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
@@ -127,6 +151,9 @@ class PodRunner:
         by_study = {pod.metadata.labels[STUDY]: pod for pod in pods if STUDY in pod.metadata.labels}
         self._stopping = {name for name, pod in by_study.items() if pod.metadata.deletion_timestamp is not None}
         self._states = {pod.metadata.uid: self._get_state(pod, now_s) for pod in by_study.values()}
+        for name in self._started.keys() - by_study.keys():
+            self._logins.pop(name, None)
+            self._proxy.dismiss(name)
         self._started = {}
         for name, pod in by_study.items():
             phase, since_s = self._states[pod.metadata.uid]
@@ -174,11 +201,14 @@ class PodRunner:
         pod["metadata"]["labels"][STUDY] = assignment.name
         spec = pod["spec"]
         supervisor = spec["containers"][0]
-        supervisor["command"] = ["python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
+        # The template's command waits for the NetworkPolicy. As on a machine, only code requires isolation.
+        entry = [*supervisor["command"], self._site.ip] if assignment.has_code and "command" in supervisor else []
+        supervisor["command"] = [*entry, "python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
         if assignment.is_job:
             # Not 0 s, with which the API forgets a pod before its processes have ended.
             spec |= {"initContainers": [], "terminationGracePeriodSeconds": 1}
             supervisor |= {"env": [], "ports": []}
+            pod["metadata"]["labels"][JOB_LABEL] = "true"
         folder = assignment.folder.relative_to(self._site.root)
         # Never mount a path below `work`: a study could replace it with a link to the site's own files.
         for container in (supervisor, *spec["initContainers"]):
@@ -234,5 +264,7 @@ def _list_problems(status: Any) -> Iterator[str]:
             yield f"cannot start {container.name} ({waiting.reason}): {waiting.message}"
         elif ended is not None and ended.reason == "OOMKilled":
             yield f"ran out of memory in {container.name} (OOMKilled); raise its limit in the site's Helm values"
+        elif ended is not None and ended.exit_code in _NETWORK_PROBLEMS:
+            yield _NETWORK_PROBLEMS[ended.exit_code]
         elif ended is not None and ended.exit_code:
             yield f"has failed: {container.name} exited with {ended.exit_code}"

@@ -15,6 +15,7 @@ with exiting_without(PROGRAM, "services"):
     from flobc.adapters.filesystem.site_requests import SiteFiles
     from flobc.site.directory import SiteDirectory, load_document
     from flobc.studies.federation import FederationFile
+    from flobc_site.proxy import build_proxy
     from flobc_site.sandbox import LocalRunner, compiling_kernels
     from flobc_site.service import exiting_on_error, run_site
 
@@ -36,9 +37,11 @@ def main() -> None:
     directory = SiteDirectory(given.dir)
     federation = load_document(FederationFile, given.federation)
     secrets = (os.environ.get(name) for name in ("FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_KEY"))
-    runner = LocalRunner(directory, map(Path, filter(None, secrets)))
+    runner = LocalRunner(directory, build_proxy(directory, federation), map(Path, filter(None, secrets)))
     if directory.load_policy().sandbox == "none":
-        _warn("With sandbox: none, approved code can read the site's key and all its data sets.")
+        _warn(
+            "With sandbox: none, approved code can read the site's key and all its data sets, and send them anywhere."
+        )
     elif runner.sandbox_problem is not None:
         _warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
     with compiling_kernels():

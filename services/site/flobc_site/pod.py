@@ -9,9 +9,12 @@ from pathlib import Path
 from flobc.adapters.kubernetes import connect
 from flobc.adapters.kubernetes.sites import ConfigMapInbox, serving_files
 from flobc.adapters.kubernetes.study_pods import PodRunner, SitePod
+from flobc.ports.sites import CLOSED_PORT, PROXY_PORT
 from flobc.site.directory import POLICY, SECRETS, SiteDirectory, load_document
 from flobc.studies.federation import FederationFile
+from flobc_site.proxy import build_proxy
 from flobc_site.service import exiting_on_error, run_site
+from flobc_site.tunnels import Tunnels, listen
 
 _ROOT = Path("/site")
 _CONFIG = Path("/config")
@@ -27,6 +30,7 @@ def build_parser() -> ArgumentParser:
     parser.add_argument("--namespace", required=True, help="the release's namespace")
     parser.add_argument("--pod", required=True, help="the name of this pod, which owns the pods of studies")
     parser.add_argument("--uid", required=True, help="the uid of this pod")
+    parser.add_argument("--ip", required=True, help="the IP address of this pod, at which studies reach its proxy")
     return parser
 
 
@@ -38,7 +42,11 @@ def main() -> None:
     federation = load_document(FederationFile, _CONFIG / "federation.json")
     template = json.loads((_CONFIG / "study-pod.json").read_bytes())
     cluster = connect()
-    runner = PodRunner(cluster, SitePod(given.namespace, given.pod, given.uid, _ROOT), template)
+    proxy = build_proxy(directory, federation)
+    tunnels = Tunnels()
+    tunnels.serve(listen(given.ip, PROXY_PORT), proxy.handle)  # not on localhost, where port-forwards arrive
+    tunnels.serve(listen(given.ip, CLOSED_PORT), lambda _: None)
+    runner = PodRunner(cluster, SitePod(given.namespace, given.pod, given.uid, given.ip, _ROOT), template, proxy)
     inbox = ConfigMapInbox(cluster, given.namespace, given.release)
     with serving_files(directory.public):
         run_site(directory, federation, given.id, runner, inbox, _METRICS)

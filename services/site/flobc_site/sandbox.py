@@ -1,7 +1,7 @@
 """Runs studies on the site's own machine, each in a sandbox of bubblewrap (`flobc docs sites` has its limits).
 
 A study sees the system's programs, Python with its packages, its own folder, and one data set. It has its own list of
-processes and almost no variables. It shares the machine's network, because its nodes talk to Kafka and to other sites.
+processes and almost no variables. It also has its own network, which ``sandbox_network.py`` connects with the site.
 """
 
 from __future__ import annotations
@@ -13,33 +13,37 @@ import site
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from flobc.errors import PACKAGES, UsageError
 from flobc.host.cache_directory import get_cache
-from flobc.ops.local.launcher import ONE_THREAD
+from flobc.ops.local.launcher import HOST, ONE_THREAD
 from flobc.ports.sites import Assignment
 from flobc.site.directory import SiteDirectory
 from flobc.site.study_folder import NODES, StudyFolder, get_node
 from flobc.studies.policy import SitePolicy
+from flobc_site.proxy import SiteProxy
+from flobc_site.sandbox_network import SandboxNetwork
+from flobc_site.tunnels import Tunnels, listen
 
 _STOP_S = 40.0
 """After this time a stopping study is killed. Its supervisor gives nodes and Redis 15 s each."""
 _PROBE_S = 30.0
 _INSIDE = Path("/study")
 _ISOLATION = (
-    *("--unshare-all", "--share-net", "--cap-drop", "ALL", "--new-session", "--die-with-parent"),
+    *("--unshare-all", "--cap-drop", "ALL", "--new-session", "--die-with-parent"),
     *("--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp"),
 )
 _SYSTEM = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys/devices/system", "/sys/fs/cgroup"),
     *(f"/etc/{name}" for name in ("alternatives", "ld.so.cache", "localtime", "passwd", "group", "ssl/certs")),
-    *(f"/etc/{name}" for name in ("hosts", "resolv.conf", "nsswitch.conf", "pki/tls/certs", "pki/ca-trust")),
+    *(f"/etc/{name}" for name in ("hosts", "nsswitch.conf", "pki/tls/certs", "pki/ca-trust")),
 )
-"""What programs need in order to start, to count the cores, to find hosts and to check certificates."""
+"""What programs need in order to start, to count the cores, to find localhost and to check certificates."""
 _INHERITED = (
     *("PATH", "LANG", "TZ", "LD_LIBRARY_PATH", "OPENBLAS_CORETYPE", "CUDA_VISIBLE_DEVICES"),
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE"),
@@ -52,7 +56,8 @@ _INHERITED = (
 class _Started:
     process: subprocess.Popen[bytes]
     folder: StudyFolder
-    is_sandboxed: bool
+    network: SandboxNetwork | None  # None without a sandbox
+    cleanup: ExitStack
     is_job: bool
     kill_at_s: float | None = None
 
@@ -88,8 +93,9 @@ class LocalRunner:
     ``secrets`` are further files that no study may read. **Raises** UsageError if Redis is not installed.
     """
 
-    def __init__(self, directory: SiteDirectory, secrets: Iterable[Path] = ()) -> None:
+    def __init__(self, directory: SiteDirectory, proxy: SiteProxy, secrets: Iterable[Path] = ()) -> None:
         self._directory = directory
+        self._proxy = proxy
         self._secrets = (directory.root, directory.secrets, *secrets)
         self._started: dict[str, _Started] = {}
         self.sandbox_problem = find_sandbox_problem()
@@ -119,9 +125,11 @@ class LocalRunner:
         for name, started in list(self._started.items()):
             if started.process.poll() is not None:
                 self.stop(name)
-                if not started.is_sandboxed:
+                if started.network is None:
                     _kill_nodes(started.folder)
-                del self._started[name]
+                self._started.pop(name).cleanup.close()
+            elif started.network is not None:
+                started.network.report_unrouted()
         return dict.fromkeys(self._started)
 
     def start(self, assignment: Assignment) -> None:
@@ -132,24 +140,31 @@ class LocalRunner:
         if assignment.has_code and not is_sandboxed and policy.sandbox != "none":
             raise UsageError(f"Its code needs a sandbox, but {self.sandbox_problem}.")
         base = _INSIDE if is_sandboxed else folder.root
-        prefix = self.build_sandbox(assignment, policy) if is_sandboxed else []
-        if not is_sandboxed:
-            _link_data(base / "data", self._place_data(assignment, base))
         folders = [str(base / name) for name in ("input", "work", "data")]
-        command = [*prefix, sys.executable, "-P", "-m", assignment.program, *folders]
+        command = [sys.executable, "-P", "-m", assignment.program, *folders]
+        environment = _build_environment(base / "work", _INSIDE / "shared" if is_sandboxed else get_cache().parent)
         logs = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)
         logs.mkdir(exist_ok=True)
-        with (logs / "supervisor.txt").open("ab") as log:
+        with ExitStack() as cleanup, (logs / "supervisor.txt").open("ab") as log:
+            cleanup.callback(self._proxy.dismiss, assignment.name)
+            network = cleanup.enter_context(closing(SandboxNetwork(assignment, self._proxy))) if is_sandboxed else None
+            if network is None:
+                _link_data(base / "data", self._place_data(assignment, base))
+                environment |= self._proxy.admit(assignment, self._proxy_address)
+            else:
+                command = [*self.build_sandbox(assignment, policy), *network.entry, *command]
+                environment |= network.environment
             process = subprocess.Popen(
                 command,
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
-                env=_build_environment(base / "work", _INSIDE / "shared" if is_sandboxed else get_cache().parent),
+                env=environment,
+                pass_fds=[network.inner.fileno()] if network else [],
                 start_new_session=True,
             )
-        self._started[assignment.name] = _Started(process, folder, is_sandboxed, assignment.is_job)
+            self._started[assignment.name] = _Started(process, folder, network, cleanup.pop_all(), assignment.is_job)
 
     def stop(self, name: str) -> None:
         """See ``Runner``. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
@@ -159,6 +174,17 @@ class LocalRunner:
             started.process.stdin.close()
         if started.is_job or time.monotonic() > (started.kill_at_s or 0):
             started.process.kill()
+
+    def list_refusals(self) -> Sequence[str]:
+        """See ``Runner``."""
+        return self._proxy.list_refusals()
+
+    @cached_property
+    def _proxy_address(self) -> str:
+        """Where studies without a sandbox reach the proxy."""
+        listener = listen(HOST, 0)
+        Tunnels().serve(listener, self._proxy.handle)
+        return f"{HOST}:{listener.getsockname()[1]}"
 
     def _resolve(self, path: str) -> Path:
         """Return the real path of an entry in the policy. A relative one starts at the site's directory."""

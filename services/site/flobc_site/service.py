@@ -331,6 +331,7 @@ class SiteService:
         card = version.find_card(self._state.key)
         if self._link.problem is not None:
             yield f"The site cannot reach the board: {self._link.problem}"
+        yield from self._runner.list_refusals()
         if has_forgotten(self._state, board):
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
         for name, dataset in self._policy.datasets.items():

@@ -37,6 +37,7 @@ from flobc.model_export.export import export_folder
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
+from flobc.ports.sites import METRICS_ROLES, PORTS
 from flobc.preparation.data_shards import find_source
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
@@ -72,7 +73,7 @@ class Supervisor:
         files = given / "files"
         self._study = read_proof(decode_document(StudyProof, (files / "study").read_bytes(), "study"))
         self._tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
-        self._progress = Progress(ledger=f"{HOST}:{find_free_port(HOST)}")
+        self._progress = Progress(ledger=_choose_address("ledger"))
         self._roles = ["ledger", *(["validator"] if self._plan.listen else [])]
         self._annotations = build_annotations(self._study)
         self._watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
@@ -88,7 +89,7 @@ class Supervisor:
         for name in NODES:
             (self._work / name).mkdir(exist_ok=True)
         if "FLOBC_REDIS" not in os.environ:
-            # Other studies share the machine's network.
+            # Without a sandbox, other studies share the machine's network.
             os.environ["FLOBC_REDIS_PASSWORD"] = password = secrets.token_hex()
             os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
         if not (self._work / RESULT).exists():
@@ -126,7 +127,7 @@ class Supervisor:
             "LEDGERS": self._progress.ledger,
             "LISTEN": {"validator": plan.listen, "explorer": self._progress.explorer}.get(role, self._progress.ledger),
             "ROUNDS": plan.rounds,
-            "METRICS": _choose_metrics(role),
+            "METRICS": _find_forwarded(f"{role} metrics") or _choose_metrics(role),
         }
         if role in ("trainer", "validator"):
             settings |= {"KEY": self._given / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
@@ -162,7 +163,7 @@ class Supervisor:
             self._export()
         # Only after the first block, so that the explorer does not delay it.
         elif height and self._progress.explorer is None and has_extra("explorer"):
-            self._report(explorer=f"{HOST}:{find_free_port(HOST)}")
+            self._report(explorer=_choose_address("explorer"))
             self._build_launch("explorer").start_alone()
         elif height and now_s > self._reviewed_s + _REVIEW_S:
             self._reviewed_s = now_s
@@ -226,11 +227,20 @@ class Supervisor:
             write_atomically(self._work / PROGRESS, [progress.model_dump_json().encode()], flush=False)
 
 
+def _find_forwarded(name: str) -> str | None:
+    """Return the address to which the site forwards the clients of a server in a sandbox, or None."""
+    port = json.loads(os.environ.get(PORTS, "{}")).get(name)
+    return f"{HOST}:{port}" if port else None
+
+
+def _choose_address(role: str) -> str:
+    return _find_forwarded(role) or f"{HOST}:{find_free_port(HOST)}"
+
+
 def _choose_metrics(role: str) -> str:
     """Return where a node serves its metrics: on consecutive ports from that of ``FLOBC_METRICS``, or nowhere."""
     host, _, port = os.environ.get("FLOBC_METRICS", "").rpartition(":")
-    roles = ("ledger", "trainer", "validator")
-    return f"{host}:{int(port) and int(port) + roles.index(role)}" if port and role in roles else ""
+    return f"{host}:{int(port) and int(port) + METRICS_ROLES.index(role)}" if port and role in METRICS_ROLES else ""
 
 
 def _await_stop(stopping: threading.Event) -> None:

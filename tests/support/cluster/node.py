@@ -25,6 +25,7 @@ import grpc
 from flobc.adapters.detached_processes import DetachedProcess
 from tests.support.cluster.binaries import KUBERNETES_PROGRAMS, Binaries, find_binaries
 from tests.support.cluster.node_files import ADDRESS, NAME, PAUSE_IMAGE, PODS, SERVICES, write_files
+from tests.support.cluster.policies import CHAINS, JUMPS, apply_table, build_table
 
 STATE = Path("/var/tmp/flobc-kubernetes")
 PROGRAMS = ("etcd", "containerd", "runc", "iptables", "conntrack", "ip", "gcc", "openssl", "kubectl", "docker-registry")
@@ -67,7 +68,9 @@ class Node:
         listed = subprocess.run(["ip", "addr", "show", "dev", "lo"], capture_output=True, text=True, check=True).stdout
         if f"{ADDRESS}/32" not in listed:
             subprocess.run(["ip", "addr", "add", f"{ADDRESS}/32", "dev", "lo"], check=True)
-        for table, *rule in _FENCE:
+        if self._get("policies").pid is None:
+            apply_table(build_table([]))
+        for table, *rule in (*_FENCE, *JUMPS):
             if not _succeeds(["iptables", "-t", table, "-C", *rule]):
                 subprocess.run(["iptables", "-t", table, "-I", *rule], check=True)
         self._start_registry()
@@ -77,7 +80,7 @@ class Node:
         self._load_pause_image()
         self._start_node()
         self._get("kubelet").wait_until(self._is_ready, _START_S)
-        for name, module in (("names", "dns"), ("storage", "storage")):
+        for name, module in (("names", "dns"), ("storage", "storage"), ("policies", "policies")):
             arguments = [f"tests.support.cluster.{module}", str(self.kubeconfig), str(self.root)]
             self._start(name, sys.executable, "-m", *arguments)
 
@@ -85,7 +88,7 @@ class Node:
         """End everything that belongs to the node, pods first; images stay for the next time."""
         everything = ["deploy,sts,ds,job,pod", "--all", "--all-namespaces", "--grace-period=1", "--timeout=60s"]
         _succeeds([*self._kubectl(), "delete", *everything], 90)
-        for name in ("registry", "storage", "names", "proxy", "kubelet"):
+        for name in ("registry", "policies", "storage", "names", "proxy", "kubelet"):
             self._get(name).stop(_STOP_S)
         proxy = self.binaries.folder / "kube-proxy"
         if proxy.exists():
@@ -98,8 +101,11 @@ class Node:
         mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
         for path in sorted((path for path in mounts if path.startswith(f"{self.root}/")), reverse=True):
             _succeeds(["umount", "--lazy", path])
-        for table, *rule in _FENCE:
+        for table, *rule in (*_FENCE, *JUMPS):
             _succeeds(["iptables", "-t", table, "-D", *rule])
+        for chain in CHAINS.values():
+            for action in ("--flush", "--delete-chain"):
+                _succeeds(["iptables", "-t", "mangle", action, chain])
         _succeeds(["ip", "link", "delete", "flobc-pods"])
         _succeeds(["ip", "addr", "delete", f"{ADDRESS}/32", "dev", "lo"])
         for folder in ("etcd", "kubelet", "volumes"):  # a next node begins empty; its images are already there

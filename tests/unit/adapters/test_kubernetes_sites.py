@@ -12,13 +12,13 @@ import pytest
 
 from flobc.adapters.kubernetes import Cluster, connect
 from flobc.adapters.kubernetes.sites import FILES_PORT, PIECE_BYTES, ConfigMapInbox, open_site_client, serving_files
-from flobc.adapters.kubernetes.study_pods import BACKOFF_S, CACHE_S, PodRunner, SitePod
+from flobc.adapters.kubernetes.study_pods import BACKOFF_S, CACHE_S, JOB_LABEL, PodRunner, SitePod
 from flobc.errors import NotFoundError, TransientError, UsageError
-from flobc.ports.sites import QUEUES, Assignment, SiteClient
+from flobc.ports.sites import EXIT_NOT_ISOLATED, JOB, QUEUES, Assignment, SiteClient
 from tests.support.kube_api import NAMESPACE, KubeApi, serving_api
 from tests.support.site_chart import get_study_template, render_site
 
-SITE = SitePod(NAMESPACE, "south-site-0", "uid-1", Path("/site"))
+SITE = SitePod(NAMESPACE, "south-site-0", "uid-1", "10.0.0.5", Path("/site"))
 DATA = {"train/patients": "claim:hospital/2024", "validation/patients": "claim:hospital/public.csv"}
 RELAPSE = Assignment("relapse", Path("/site/studies/relapse"), 1, 7001, DATA, has_code=True)
 POD = "south-site-study-relapse"
@@ -30,6 +30,22 @@ class Clock:
 
     def __call__(self) -> float:
         return self.now_s
+
+
+class Logins(set[str]):
+    """A proxy that only knows whom it has admitted."""
+
+    def admit(self, assignment: Assignment, address: str) -> dict[str, str]:
+        self.add(assignment.name)
+        return {"https_proxy": address}
+
+    def dismiss(self, name: str) -> None:
+        self.discard(name)
+
+
+@pytest.fixture
+def logins() -> Logins:
+    return Logins()
 
 
 @pytest.fixture
@@ -50,8 +66,8 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def runner(cluster: Cluster, clock: Clock) -> PodRunner:
-    return PodRunner(cluster, SITE, get_study_template(render_site()), clock)
+def runner(cluster: Cluster, logins: Logins, clock: Clock) -> PodRunner:
+    return PodRunner(cluster, SITE, get_study_template(render_site()), logins, clock)
 
 
 @pytest.fixture
@@ -101,6 +117,20 @@ def test_these_paths_are_folders(api: KubeApi, runner: PodRunner, path: str) -> 
     assert [port["name"] for port in container["ports"]] == ["ledger", "trainer"]
 
 
+def test_a_job_has_only_a_login_which_ends_with_it(
+    api: KubeApi, runner: PodRunner, logins: Logins, clock: Clock
+) -> None:
+    runner.start(replace(RELAPSE, is_job=True))
+    assert runner.list_started().keys() == logins == {"relapse"}
+    pod = api.pods.pop(POD)
+    (container,) = (*pod["spec"]["containers"], *pod["spec"]["initContainers"])
+    assert container["command"][3:9] == ["flobc_site.pod_entry", SITE.ip, "python", "-P", "-m", JOB]
+    assert (container["ports"], container["env"]) == ([], [{"name": "https_proxy", "value": "10.0.0.5:3128"}])
+    assert JOB_LABEL in pod["metadata"]["labels"]
+    clock.now_s += CACHE_S
+    assert runner.list_started().keys() == logins == set()
+
+
 def test_a_study_is_listed_from_its_start_until_its_pod_is_gone(api: KubeApi, runner: PodRunner, clock: Clock) -> None:
     assert runner.list_started() == {}
     runner.start(RELAPSE)
@@ -127,6 +157,7 @@ def test_a_study_is_listed_from_its_start_until_its_pod_is_gone(api: KubeApi, ru
         (build_status("Pending", waiting={"reason": "ErrImagePull", "message": "no"}), "(ErrImagePull): no"),
         (build_status("Failed", terminated={"reason": "OOMKilled", "exitCode": 137}), "ran out of memory in study"),
         (build_status("Failed", terminated={"reason": "Error", "exitCode": 4}), "study exited with 4"),
+        (build_status("Failed", terminated={"exitCode": EXIT_NOT_ISOLATED}), "its NetworkPolicy has no effect"),
         ({"phase": "Failed", "reason": "Evicted", "message": "no disk"}, "(Evicted): no disk"),
     ],
 )
@@ -158,10 +189,10 @@ def test_a_failed_pod_is_deleted_after_a_backoff(api: KubeApi, runner: PodRunner
 
 def test_a_site_deletes_the_pods_of_its_predecessor_only(api: KubeApi, cluster: Cluster, runner: PodRunner) -> None:
     runner.start(RELAPSE)
-    north = PodRunner(cluster, replace(SITE, uid="uid-2"), get_study_template(render_site("north"), "north"))
+    north = PodRunner(cluster, replace(SITE, uid="uid-2"), get_study_template(render_site("north"), "north"), Logins())
     assert north.list_started() == {}
     assert not is_deleted(api)
-    successor = PodRunner(cluster, replace(SITE, uid="uid-3"), get_study_template(render_site()))
+    successor = PodRunner(cluster, replace(SITE, uid="uid-3"), get_study_template(render_site()), Logins())
     assert successor.list_started() == {"relapse": None}
     assert is_deleted(api)
 

@@ -8,12 +8,15 @@ from typing import Any
 
 import pytest
 
+from flobc.adapters.kubernetes.study_pods import JOB_LABEL
+from flobc.ports.sites import CLOSED_PORT, PROXY_PORT
 from flobc.site.directory import SiteDirectory, create_site
 from flobc.studies.documents import encode_document
 from flobc.studies.federation import Change, build_card, build_next_version
 from flobc.studies.policy import parse_policy
 from flobc_site.pod import build_parser
 from tests.support.chart import CHART, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
+from tests.support.cluster.policies import list_rules
 from tests.support.site_chart import SITE_CHART, VALUES, get_study_template, render_site, render_site_files
 from tests.support.studies import CARDS, FEDERATION, KEYS
 
@@ -28,7 +31,6 @@ EVERYTHING: Item = {
     "networkPolicy": {
         "peers": [{"ipBlock": {"cidr": "10.0.0.0/8"}}],
         "monitoring": [{"namespaceSelector": {}}],
-        "extraEgress": [{"ports": [{"port": 443}]}],
     },
     "podMonitor": {"enabled": True, "labels": {"team": "a"}},
 }
@@ -75,6 +77,7 @@ def test_every_key_of_a_policy_keeps_its_meaning() -> None:
     text = """
     slots: 2
     environment: {OMP_NUM_THREADS: 1, FLOBC_DEVICE: auto}
+    hosts: [example.org, "*.example.org:8443"]
     datasets:
       patients:
         path: claim:patients
@@ -156,9 +159,30 @@ def test_existing_secrets_keep_keys_and_password_out_of_the_release() -> None:
     assert get_environment(pod)["FLOBC_KAFKA_PASSWORD_FILE"] == "/secrets/password"
 
 
-def test_a_study_may_connect_only_to_dns_kafka_and_validators() -> None:
-    (rule,) = find(render_site(), "NetworkPolicy", "south-site-study")["spec"]["egress"]
-    assert {(port["port"], port.get("endPort")) for port in rule["ports"]} == {(53, None), (9094, None), (7000, 7031)}
+def test_studies_and_jobs_may_connect_only_to_the_proxy_and_nothing_to_a_job() -> None:
+    items = render_site()
+    study = get_study_template(items)["metadata"]["labels"]
+    pods = {
+        "site": find(items, "StatefulSet", "south-site")["spec"]["template"]["metadata"]["labels"],
+        "study": study,
+        "job": study | {JOB_LABEL: "true"},
+        "foreign": get_study_template(render_site("north"), "north")["metadata"]["labels"],
+    }
+    for name, labels in pods.items():
+        items.append({"kind": "Pod", "metadata": {"labels": labels}, "status": {"phase": "Running", "podIP": name}})
+    for item in items:
+        item["metadata"]["namespace"] = "flobc"
+    clients = ("study", "job")
+    assert set(list(list_rules("Egress", items))[1:]) == {
+        *(f"-s {pod} -d site -p tcp --dport {PROXY_PORT}:{PROXY_PORT} -j RETURN" for pod in clients),
+        *(f"-s {pod} -j DROP" for pod in clients),
+    }
+    ports = (PROXY_PORT, CLOSED_PORT)
+    assert set(list(list_rules("Ingress", items))[1:]) == {
+        *(f"-d site -s {pod} -p tcp --dport {port}:{port} -j RETURN" for pod in clients for port in ports),
+        "-d study -s 0.0.0.0/0 -p tcp --dport 7000:7001 -j RETURN",
+        *(f"-d {pod} -j DROP" for pod in ("site", *clients)),
+    }
 
 
 def test_two_releases_share_no_object() -> None:

@@ -1,19 +1,28 @@
 """What a harmless program can see in a study's real sandbox."""
 
 import json
+import os
 import shutil
+import socket
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
-from flobc.ports.sites import Assignment
+from flobc.adapters.kafka import KafkaSettings
+from flobc.errors import UsageError
+from flobc.ports.sites import PORTS, Assignment
 from flobc.site.directory import SiteDirectory, create_site
 from flobc.site.study_folder import StudyFolder
 from flobc.studies.documents import encode_document
 from flobc_site.__main__ import main
+from flobc_site.proxy import SiteProxy
 from flobc_site.sandbox import LocalRunner
-from tests.support.running_sites import require_programs
+from flobc_site.sandbox_network import SandboxNetwork
+from flobc_site.tunnels import Tunnels
+from tests.support.running_sites import find_free_ports, require_programs
+from tests.support.site_network import echo, serve, write_plan
 from tests.support.studies import FEDERATION
 
 LIST_FILES = """
@@ -35,6 +44,10 @@ def _programs():
     require_programs()
 
 
+def build_proxy(directory):
+    return SiteProxy(directory, lambda: KafkaSettings("kafka:9092"))
+
+
 def build_sandbox(root, datasets, readable=(), secrets=(), validation=None):
     create_site(root, "south", "", {name: str(path) for name, path in datasets.items()}, 1)
     directory = SiteDirectory(root)
@@ -48,7 +61,7 @@ def build_sandbox(root, datasets, readable=(), secrets=(), validation=None):
         (directory.studies / name / "input" / "trainer.key").write_text(name)
     data = {"train/patients": str(datasets["patients"])}
     assignment = Assignment("relapse", directory.studies / "relapse", 0, None, data, has_code=True)
-    return LocalRunner(directory, secrets).build_sandbox(assignment, directory.load_policy())
+    return LocalRunner(directory, build_proxy(directory), secrets).build_sandbox(assignment, directory.load_policy())
 
 
 def write(path):
@@ -121,3 +134,57 @@ def test_other_validation_data_stays_hidden_inside_a_readable_folder(tmp_path):
     shared = write(tmp_path / "shared" / "model.txt").parent
     sandbox = build_sandbox(tmp_path / "south", datasets, [shared], validation=write(shared / "held-out.csv"))
     assert [text for text in read_files(sandbox, shared).values() if text] == ["model.txt"]
+
+
+CONNECT_AND_SERVE = """
+import json, os, socket, sys
+for address in sys.argv[1:]:
+    host, port = address.split(":")
+    print(socket.socket().connect_ex((host, int(port))) == 0)
+ports = json.loads(os.environ["STUDY_PORTS"])
+listeners = {name: socket.create_server(("127.0.0.1", port)) for name, port in ports.items()}
+print("ready", flush=True)
+for name, listener in listeners.items():
+    listener.accept()[0].sendall(name.encode() * 500_000)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_a_sandbox_has_only_the_connections_that_the_site_forwards(tmp_path, is_job):
+    sandbox = build_sandbox(tmp_path / "south", {"patients": write(tmp_path / "rows.csv")})
+    directory = SiteDirectory(tmp_path / "south")
+    port = find_free_ports(4)
+    own = f"127.0.0.1:{port}"
+    assignment = Assignment("relapse", directory.studies / "relapse", 0, port, {}, has_code=True, is_job=is_job)
+    proxy = build_proxy(directory)
+    with closing(Tunnels()) as servers:
+        validator, other = (serve(servers, echo) for _ in range(2))
+        metrics = {"FLOBC_METRICS": f"127.0.0.1:{port + 1}"}
+        write_plan(assignment.folder, listen=own, validators=(own, validator), environment=metrics)
+        network = SandboxNetwork(assignment, proxy)
+        command = [*sandbox, *network.entry, sys.executable, "-c", CONNECT_AND_SERVE, validator, other, "192.0.2.1:9"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [network.inner.fileno()]}
+        with closing(network), subprocess.Popen(command, env=os.environ | network.environment, **pipes) as process:
+            try:
+                lines = [process.stdout.readline().decode().strip() for _ in range(4)]
+                assert lines == [str(not is_job), "False", "False", "ready"]
+                ports = json.loads(network.environment[PORTS])
+                assert list(ports.values())[:4] == ([] if is_job else list(range(port, port + 4)))
+                for name, number in ports.items():
+                    with socket.create_connection(("127.0.0.1", number)) as client, client.makefile("rb") as file:
+                        assert file.read() == name.encode() * 500_000
+            finally:
+                process.kill()
+    (refusal,) = proxy.list_refusals()
+    assert "was refused a connection without the site's proxy" in refusal
+    socket.create_server(("127.0.0.1", port)).close()
+
+
+def test_a_port_that_is_taken_is_named(tmp_path):
+    with closing(Tunnels()) as servers:
+        taken = serve(servers, echo)
+        write_plan(tmp_path, listen=taken, validators=(taken,))
+        assignment = Assignment("relapse", tmp_path, 0, None, {}, has_code=True)
+        with pytest.raises(UsageError, match=f"cannot listen on {taken} for the validator"):
+            SandboxNetwork(assignment, build_proxy(SiteDirectory(tmp_path)))

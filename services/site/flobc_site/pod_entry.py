@@ -1,0 +1,51 @@
+"""The first program in a pod with code: ``pod_entry SITE_IP COMMAND...``. It waits for the pod's NetworkPolicy.
+
+Some network plugins apply a policy only after a pod has started, and others ignore it without a word. So the site
+answers on a port that only the pod's policy closes.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import time
+
+from flobc.ports.sites import CLOSED_PORT, EXIT_NO_PROXY, EXIT_NOT_ISOLATED, PROXY_PORT
+
+_PATIENCE_S = 60.0
+"""Plugins need a few seconds."""
+_ANSWER_S = 0.25
+"""Far more than a round trip in a cluster. Each start takes this long, because most plugins drop packets silently."""
+
+
+def await_isolation(proxy: tuple[str, int], closed: tuple[str, int], patience_s: float = _PATIENCE_S) -> int:
+    """Return 0 as soon as only the first address is reachable, or else an exit code."""
+    until_s = time.monotonic() + patience_s
+    while True:
+        has_proxy = _can_connect(proxy)
+        if has_proxy and not _can_connect(closed):
+            return 0
+        if time.monotonic() >= until_s:
+            return EXIT_NOT_ISOLATED if has_proxy else EXIT_NO_PROXY
+        time.sleep(_ANSWER_S)
+
+
+def _can_connect(address: tuple[str, int]) -> bool:
+    try:
+        socket.create_connection(address, _ANSWER_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def main() -> None:
+    """Become the command, or exit with a code that the site explains."""
+    site, *command = sys.argv[1:]
+    if code := await_isolation((site, PROXY_PORT), (site, CLOSED_PORT)):
+        raise SystemExit(code)
+    os.execvp(command[0], command)
+
+
+if __name__ == "__main__":
+    main()

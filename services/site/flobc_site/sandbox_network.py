@@ -1,0 +1,147 @@
+"""Connects a sandbox, whose network has only a loopback device, with the site (ADR 64).
+
+**Theory of operation.** A socket stays in the network in which it was created, whichever process holds it. So
+``sandbox_entry.py`` creates sockets in the sandbox, and sends them to the site. The site serves its proxy on such a
+listener, and reaches the study's servers through the others. Sockets only ever leave the sandbox, because code could
+connect one of the machine's network anywhere.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import logging
+import os
+import socket
+import sys
+import threading
+from contextlib import suppress
+from functools import partial
+
+from flobc.errors import UsageError
+from flobc.ops.local.launcher import HOST
+from flobc.ports.sites import METRICS_ROLES, PORTS, PROXY_PORT, Assignment
+from flobc.ports.tls_diagnosis import connect_directly
+from flobc.site.study_folder import Plan, StudyFolder
+from flobc_site import sandbox_entry
+from flobc_site.proxy import SiteProxy
+from flobc_site.tunnels import Tunnels, listen
+
+_COUNTERS_BYTES = 4096
+
+logger = logging.getLogger(__name__)
+
+
+class SandboxNetwork:
+    """The connections of one sandbox. **Raises** UsageError if a port of the study is taken.
+
+    Attributes:
+        inner: The socket that the sandbox must inherit.
+        entry: The words that must precede the command in the sandbox.
+        environment: Variables for that command.
+    """
+
+    def __init__(self, assignment: Assignment, proxy: SiteProxy) -> None:
+        self._assignment = assignment
+        self._proxy = proxy
+        self._tunnels = Tunnels()
+        self._channel, self.inner = socket.socketpair()
+        self._asking = threading.Lock()
+        self._has_entered = threading.Event()
+        self._counters: int | None = None
+        self._unrouted = 0
+        try:
+            plan = None if assignment.is_job else StudyFolder(assignment.folder).read_plan()
+            servers = _list_servers(plan) if plan else {}
+            published = {name: self._publish(name, *address) for name, address in servers.items()}
+            # Nodes use no proxy for this host, so validators of other sites on this machine need ports in the sandbox.
+            nearby = [port for host, port in map(_split, plan.other_validators if plan else ()) if host == HOST]
+            port = next(port for port in itertools.count(PROXY_PORT) if port not in (*nearby, *published.values()))
+            self.environment = proxy.admit(assignment, f"{HOST}:{port}") | {PORTS: json.dumps(published)}
+        except BaseException:
+            self._has_entered.set()
+            self.close()
+            raise
+        ports = ",".join(map(str, (port, *nearby)))
+        self.entry = [sys.executable, "-I", "-S", sandbox_entry.__file__, str(self.inner.fileno()), ports]
+        threading.Thread(target=self._enter, args=(nearby,), name="flobc-sandbox", daemon=True).start()
+
+    def report_unrouted(self) -> None:
+        """Report new attempts to reach an address of IPv4 directly. The kernel counts them, without the address."""
+        if self._counters is None:
+            return
+        names, values, *_ = map(bytes.split, os.pread(self._counters, _COUNTERS_BYTES, 0).splitlines())
+        count = int(values[names.index(b"OutNoRoutes")])
+        if count > self._unrouted:
+            self._proxy.report(self._assignment, "was refused a connection without the site's proxy; review its code")
+        self._unrouted = count
+
+    def close(self) -> None:
+        """Free the ports of a sandbox that has ended."""
+        self._tunnels.close()
+        self._channel.shutdown(socket.SHUT_RDWR)
+        self._has_entered.wait()
+        self.report_unrouted()
+        if self._counters is not None:
+            os.close(self._counters)
+        with self._asking:
+            self._channel.close()
+        self.inner.close()
+
+    def _publish(self, name: str, host: str, port: int) -> int:
+        """Forward a port of the machine to the same port in the sandbox, and return it. 0 means any free one."""
+        try:
+            listener = listen(host, port)
+        except (OSError, OverflowError) as error:
+            raise UsageError(f"The site cannot listen on {host}:{port} for the {name} ({error}).") from error
+        port = listener.getsockname()[1]
+        logger.info("the study %s has its %s on %s:%d", self._assignment.name, name, host, port)
+        self._tunnels.forward(listener, partial(self._connect, port))
+        return port
+
+    def _enter(self, nearby: list[int]) -> None:
+        """Take what the sandbox sends before any code of the study runs."""
+        with suppress(OSError):  # the sandbox did not start, and its log says why
+            self._counters = self._receive()
+            self._tunnels.serve(socket.socket(fileno=self._receive()), self._proxy.handle)
+            for port in nearby:
+                listener = socket.socket(fileno=self._receive())
+                self._tunnels.forward(listener, partial(connect_directly, f"{HOST}:{port}"))
+        self._has_entered.set()
+
+    def _connect(self, port: int) -> socket.socket:
+        """Return a connection to a port in the sandbox. **Raises** OSError."""
+        self._has_entered.wait()
+        with self._asking:
+            self._channel.sendall(b".")
+            descriptor = self._receive()
+        try:  # the study's code may have sent any other descriptor
+            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as inside:
+                inside.connect((HOST, port))
+                return inside.dup()
+        finally:
+            os.close(descriptor)
+
+    def _receive(self) -> int:
+        _, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
+        if not descriptors:
+            raise ConnectionAbortedError
+        os.set_inheritable(descriptors[0], False)
+        return descriptors[0]
+
+
+def _list_servers(plan: Plan) -> dict[str, tuple[str, int]]:
+    """Return where the machine offers each server of a study, by its name in ``PORTS``."""
+    servers = {"validator": _split(plan.listen)} if plan.listen else {}
+    if metrics := plan.environment.get("FLOBC_METRICS"):
+        host, port = _split(metrics)
+        roles = (role for role in METRICS_ROLES if plan.listen or role != "validator")
+        servers |= {f"{role} metrics": (host, port and port + METRICS_ROLES.index(role)) for role in roles}
+    return servers | {"ledger": (HOST, 0), "explorer": (HOST, 0)}
+
+
+def _split(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    if not port.isdecimal():
+        raise UsageError(f"The address {address} is not of the form HOST:PORT; correct it.")
+    return host, int(port)

@@ -1,0 +1,124 @@
+"""Accepts connections, and copies bytes between two sockets. Each direction of a connection has a thread."""
+
+from __future__ import annotations
+
+import logging
+import socket
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+MAX_CONNECTIONS = 512
+"""Per listener and client address. Enough for three nodes that each connect to a hundred validators and to Kafka."""
+_PIECE_BYTES = 1 << 20
+"""Large, because a thread waits for the interpreter's lock twice per piece."""
+_RETRY_S = 0.1
+
+logger = logging.getLogger(__name__)
+
+
+class Tunnels:
+    """Listeners and connections that end together. Any thread may call the methods."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._sockets: set[socket.socket] = set()
+        self._clients: Counter[tuple[socket.socket, str]] = Counter()
+        self._is_closed = False
+
+    def serve(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
+        """Take over a listener, and call ``handle`` in a new thread for each client. It may raise OSError."""
+        with self._lock:
+            self._sockets.add(listener)  # already here, so that its port is free after any later ``close``
+        threading.Thread(target=self._accept, args=(listener, handle), name="flobc-listener", daemon=True).start()
+
+    def forward(self, listener: socket.socket, connect: Callable[[], socket.socket]) -> None:
+        """Take over a listener, and join each client with a new connection of ``connect``."""
+        self.serve(listener, lambda client: self.join(client, connect()))
+
+    def join(self, client: socket.socket, server: socket.socket) -> None:
+        """Copy bytes both ways until one side ends, and close both (RFC 9110, 9.3.6). **Raises** OSError."""
+        with server, self._holding(client), self._holding(server):
+            for side in (client, server):
+                side.settimeout(None)
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                side.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            back = threading.Thread(target=_copy, args=(server, client), name="flobc-tunnel", daemon=True)
+            back.start()
+            _copy(client, server)
+            back.join()
+
+    def close(self) -> None:
+        """End all listeners and tunnels, and refuse later ones."""
+        with self._lock:
+            self._is_closed = True
+            _shut_down(*self._sockets)
+
+    @contextmanager
+    def _holding(self, held: socket.socket) -> Iterator[None]:
+        with held:
+            try:
+                with self._lock:
+                    if self._is_closed:
+                        raise ConnectionAbortedError
+                    self._sockets.add(held)
+                yield
+            finally:
+                with self._lock:
+                    self._sockets.discard(held)
+
+    def _accept(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
+        has_warned = False
+        with suppress(ConnectionAbortedError), self._holding(listener):
+            while not self._is_closed:
+                try:
+                    self._accept_one(listener, handle)
+                except (OSError, RuntimeError) as error:  # such as a lack of descriptors or threads
+                    if not (has_warned or self._is_closed):
+                        logger.warning("the site drops connections at port %d: %s", listener.getsockname()[1], error)
+                    has_warned = True
+                    if not isinstance(error, ConnectionError):
+                        time.sleep(_RETRY_S)
+
+    def _accept_one(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
+        client, (host, *_) = listener.accept()
+
+        def run() -> None:
+            try:
+                with client, suppress(OSError):  # the client sees that its connection ends, and reports it
+                    handle(client)
+            finally:
+                with self._lock:
+                    self._clients -= Counter([(listener, host)])
+
+        with self._lock:
+            if self._clients[listener, host] >= MAX_CONNECTIONS:
+                client.close()
+                raise ConnectionRefusedError(f"{host} already has {MAX_CONNECTIONS}")
+            threading.Thread(target=run, name="flobc-tunnel", daemon=True).start()
+            self._clients[listener, host] += 1
+
+
+def listen(host: str, port: int) -> socket.socket:
+    """Return a listener. The host ``[::]`` means all addresses, also on a machine without IPv6. **Raises** OSError."""
+    host = host.strip("[]")
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = ""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
+
+
+def _copy(source: socket.socket, target: socket.socket) -> None:
+    with suppress(OSError):
+        while piece := source.recv(_PIECE_BYTES):
+            target.sendall(piece)
+    _shut_down(source, target)
+
+
+def _shut_down(*sockets: socket.socket) -> None:
+    """Wake the threads that wait for these sockets, which ``close`` would not do."""
+    for each in sockets:
+        with suppress(OSError):
+            each.shutdown(socket.SHUT_RDWR)
