@@ -73,6 +73,7 @@ class OwnData:
     group_by: str | None
     split_by: str | None
     drop: tuple[str, ...]
+    where: tuple[str, ...]
     class_weight: str | None
     model: str | None
     text: str | None
@@ -91,6 +92,13 @@ partition_by_option = partial(
 group_by_option = partial(option, "--group-by", NAME, "a column such as patient_id; rows with one value stay together")
 split_by_option = partial(option, "--split-by", NAME, "a column of times; train on old rows, and test on the newest")
 drop_option = partial(option, "--drop", NAME, "columns not to learn from, separated by commas", multiple=True)
+where_option = partial(
+    option,
+    "--where",
+    text("a comparison", metavar="CRITERION"),
+    'use only rows that meet this, such as "age>=18"',
+    multiple=True,
+)
 text_option = partial(option, "--text", NAME, "the column of free text, for a pretrained model")
 own_data_options = bundle(
     "own",
@@ -102,6 +110,7 @@ own_data_options = bundle(
     group_by_option(section=_OWN),
     split_by_option(section=_OWN),
     drop_option(section=_OWN),
+    where_option(section=_OWN),
     option(
         "--class-weight",
         text("weights of classes", metavar="WEIGHTS"),
@@ -164,6 +173,7 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         group_by=task.group_by,
         split_by=task.split_by,
         drop=task.drop,
+        where=task.where,
         text=task.text if is_pretrained(task.model) else None,
     )
     if own.start_from is not None:
@@ -216,7 +226,7 @@ def describe_task(own: OwnData, path: str, model: str) -> TaskUri:
     """Return the task with those options that name no files. **Raises** UsageError if they contradict each other."""
     names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune", "validation_examples")
     chosen = {name: getattr(own, name) or "" for name in names}
-    return TaskUri(path, size=own.image_size or "", drop=own.drop, model=model, **chosen)
+    return TaskUri(path, size=own.image_size or "", drop=own.drop, where=own.where, model=model, **chosen)
 
 
 def name_model(model: str, directory: Path) -> str:

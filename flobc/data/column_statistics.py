@@ -29,7 +29,7 @@ from flobc.data.column_encoding import (
     recognise_kind,
 )
 from flobc.data.csv_tables import Table
-from flobc.data.disclosure import Persons
+from flobc.data.disclosure import Persons, winsorise
 from flobc.data.schema_checks import Spread, compare_numbers, compare_values, shorten
 from flobc.data.table_encoding import Label, TableEncoding
 from flobc.errors import DataError
@@ -82,7 +82,7 @@ def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
     elif column.kind in ("number", "date"):
         numbers = read_numbers(column, table)
         known = numbers[~np.isnan(numbers)]
-        cut = persons.winsorise(numbers)[~np.isnan(numbers)]
+        cut = winsorise(numbers, persons.numbers, persons.min_patients)[~np.isnan(numbers)]
         if not np.isnan(cut).all():
             known = cut if cut.var() < (1 - _DOMINANCE) * known.var() else known
             summary |= {"count": len(known), "mean": float(known.mean()), "variance": float(known.var())}

@@ -1,4 +1,4 @@
-"""Decide what a party may tell others about its table: only what at least :data:`FEWEST_PERSONS` share (STUDY-14).
+"""Decide what a party may tell others about its table: only what at least ``min_patients`` persons share (STUDY-14).
 
 **Theory of operation.** All counts are of persons, because one person may have many rows. A rare value of a category is
 left out. Numbers are winsorised, so that no outlier shows in a mean, and the results are rounded, so that two versions
@@ -26,9 +26,7 @@ from flobc.text.formatting import show_count
 Value = TypeVar("Value", bound=Hashable)
 
 FEWEST_PERSONS = 5
-"""The usual smallest cell of published health statistics."""
-_FEWEST_NUMBERS = 3 * FEWEST_PERSONS - 2
-"""Of so many persons, ``FEWEST_PERSONS`` keep their values when both ends are winsorised."""
+"""The usual smallest cell of published health statistics, and the default of ``min_patients``."""
 _DIGITS = 2
 """Significant digits of a scale. It is then off by at most 5 %, which does not matter to training."""
 _TOO_FEW = "too few persons share its values, or differ in them"
@@ -39,13 +37,11 @@ _SHOWN = 10
 class Persons:
     """The person of each row of a table. Without a ``column`` that identifies persons, each row is one."""
 
-    def __init__(self, table: Table, encoding: TableEncoding) -> None:
+    def __init__(self, table: Table, encoding: TableEncoding, min_patients: int = FEWEST_PERSONS) -> None:
+        self.min_patients = min_patients
         self.table = table
         self.column = find_person_column(table, encoding.columns, encoding.encode_labels(table))
-        names = table.columns[self.column] if self.column else map(str, range(len(table)))
-        # Rows without a name may all be of one person.
-        plain = [normalise(name).removesuffix(".0") for name in names]
-        self.numbers: Indices = np.unique(plain, return_inverse=True)[1]
+        self.numbers = identify_persons(table, self.column)
 
     def count(self, values: Iterable[Value]) -> Counter[Value]:
         """Return how many persons have each value. There is one value for each row."""
@@ -53,28 +49,48 @@ class Persons:
 
     def find_rare(self, values: Iterable[Value]) -> set[Value]:
         """Return the values that too few persons have. There is one value for each row."""
-        return {value for value, count in self.count(values).items() if count < FEWEST_PERSONS}
-
-    def winsorise(self, numbers: Numbers) -> Numbers:
-        """Return the numbers, cut to limits that enough persons reach, or only NaN if too few persons have any."""
-        known = np.flatnonzero(~np.isnan(numbers))
-        if len(np.unique(self.numbers[known])) < _FEWEST_NUMBERS:
-            return np.full_like(numbers, np.nan)
-        rising = known[np.argsort(numbers[known])]
-        return np.clip(numbers, numbers[self._find_limit(rising)], numbers[self._find_limit(rising[::-1])])
-
-    def _find_limit(self, rows: Indices) -> int:
-        """Return the first of ``rows`` up to which they have enough persons."""
-        firsts = np.sort(np.unique(self.numbers[rows], return_index=True)[1])
-        return int(rows[firsts[FEWEST_PERSONS - 1]])
+        return {value for value, count in self.count(values).items() if count < self.min_patients}
 
 
-def protect_encoding(encoding: TableEncoding, table: Table) -> tuple[TableEncoding, list[str]]:
+def identify_persons(table: Table, column: str) -> Indices:
+    """Return a number for the person of each row. Without a ``column``, each row is one. **Shapes**: (N,)."""
+    if not column:
+        return np.arange(len(table))
+    # Rows without a name may all be of one person.
+    plain = [normalise(name).removesuffix(".0") for name in table.columns[column]]
+    return np.unique(plain, return_inverse=True)[1]
+
+
+def count_needed_for_mean(min_patients: int) -> int:
+    """Return of how many persons ``min_patients`` keep their values when both ends are winsorised."""
+    return 3 * min_patients - 2
+
+
+def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
+    """Return the numbers, cut to limits that enough persons reach, or only NaN if too few persons have any.
+
+    **Shapes**: (N,) each.
+    """
+
+    def find_limit(rows: Indices) -> float:
+        firsts = np.sort(np.unique(persons[rows], return_index=True)[1])
+        return float(numbers[rows[firsts[min_patients - 1]]])
+
+    known = np.flatnonzero(~np.isnan(numbers))
+    if len(np.unique(persons[known])) < count_needed_for_mean(min_patients):
+        return np.full_like(numbers, np.nan)
+    rising = known[np.argsort(numbers[known])]
+    return np.clip(numbers, find_limit(rising), find_limit(rising[::-1]))
+
+
+def protect_encoding(
+    encoding: TableEncoding, table: Table, min_patients: int = FEWEST_PERSONS
+) -> tuple[TableEncoding, list[str]]:
     """Return an encoding of ``table`` that reveals no single person, and sentences about what is left out.
 
     **Raises** DataError if the label would reveal a person, or no column remains.
     """
-    persons = Persons(table, encoding)
+    persons = Persons(table, encoding, min_patients)
     label = _protect_label(encoding, persons)
     protected = replace(encoding, label=label, columns=tuple(_protect(column, persons) for column in encoding.columns))
     if not protected.inputs:
@@ -95,11 +111,11 @@ def protect_encoding(encoding: TableEncoding, table: Table) -> tuple[TableEncodi
     ]
 
 
-def require_frequent_classes(name: str, rare: Sequence[str]) -> None:
+def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
     """Check that no class is ``rare``. It cannot be left out, because its examples need it. **Raises** DataError."""
     if rare:
         raise DataError(
-            f"Fewer than {FEWEST_PERSONS} persons in {name} have the class {_join([repr(each) for each in rare])}, so "
+            f"Fewer than {min_patients} persons in {name} have the class {_join([repr(each) for each in rare])}, so "
             "the list of classes would reveal them; merge or remove such classes."
         )
 
@@ -132,7 +148,9 @@ def _join(texts: Sequence[str]) -> str:
 def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
     label = encoding.label
     if label.classes:
-        require_frequent_classes(persons.table.name, list_rare_classes(encoding, persons))
+        counts = persons.count(label.classes[each] for each in encoding.encode_labels(persons.table))
+        rare = sorted(name for name in label.classes if counts[name] < persons.min_patients)
+        require_frequent_classes(persons.table.name, rare, persons.min_patients)
         return label
     target = _protect(Column(label.name, "number"), persons)
     if not target.width:
@@ -146,16 +164,16 @@ def _protect(column: Column, persons: Persons) -> Column:
         return hidden if column.why.startswith((EMPTY, CONSTANT)) else column  # so that none and few look the same
     if column.kind == "category":
         cells = list(map(normalise, persons.table.columns[column.name]))
-        rare = persons.find_rare(cells)
-        values = tuple(value for value in column.values if value not in rare)
-        is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= FEWEST_PERSONS
+        counts = persons.count(cells)
+        values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
+        is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
         return replace(column, values=values) if is_varied else hidden
-    numbers = persons.winsorise(read_numbers(column, persons.table))
+    numbers = winsorise(read_numbers(column, persons.table), persons.numbers, persons.min_patients)
     is_known = ~np.isnan(numbers)
     if not is_known.any():
         return hidden
     mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
-    has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= FEWEST_PERSONS
+    has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= persons.min_patients
     return replace(column, mean=mean, scale=scale, gaps=has_gaps) if has_gaps or np.ptp(numbers[is_known]) else hidden
 
 

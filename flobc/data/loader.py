@@ -18,6 +18,7 @@ import numpy.typing as npt
 
 from flobc.data.column_encoding import GROUPED
 from flobc.data.csv_tables import Table, join_tables, write_table
+from flobc.data.eligibility import select_eligible
 from flobc.data.image_folder import (
     PARTS,
     ImageFile,
@@ -68,6 +69,7 @@ from flobc.data.table_encoding import (
     recognise_columns,
     recognise_label,
 )
+from flobc.data.task_uri import TaskUri, is_pretrained, resolve
 from flobc.data.time_order import describe_periods, describe_time_order, divide_by_time, read_times
 from flobc.errors import DataError
 from flobc.task_api.task import Examples, Indices, Splits, concatenate
@@ -106,6 +108,7 @@ class DataOptions:
     Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
     ``drop``; an item may be several names with commas between them. A table that ``is_partial`` only contributes to
     a common schema, so it may have a single class. ``split_by`` is a column of times; the newest rows are tested.
+    Only rows that meet all criteria in ``where`` are used.
 
     For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
     converts an RGB image of Pillow to the model's input. ``encoding`` is an existing model's, which the data gets.
@@ -122,6 +125,35 @@ class DataOptions:
     encoding: Mapping[str, Any] | None = None
     encode_picture: Callable[[Any], npt.NDArray[np.float32]] | None = None
     split_by: str = ""
+    where: tuple[str, ...] = ()
+
+
+def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
+    """Return what a task's name says about its data. ``directory`` is the data directory."""
+    return DataOptions(
+        task.label,
+        task.partition_by,
+        resolve(task.schema, directory) if task.schema else None,
+        int(task.size or 0),
+        task.group_by,
+        task.drop,
+        text=task.text if is_pretrained(task.model) else None,
+        split_by=task.split_by,
+        where=task.where,
+    )
+
+
+@dataclass(frozen=True, eq=False)
+class TableRows:
+    """What became of each row of the ``whole`` table. ``groups`` names its site, if there are sites.
+
+    ``eligible`` and the ``parts`` for training, validation and test are places in that table.
+    """
+
+    whole: Table
+    eligible: Indices
+    parts: tuple[Indices, ...]
+    groups: Names | None
 
 
 @dataclass(frozen=True)
@@ -129,7 +161,7 @@ class LoadedData:
     """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people.
 
     ``notes`` say how the data was read. ``warnings`` say why results on it may mislead. ``training`` has the rows
-    for training, if the data is a table.
+    for training, and ``rows`` has all, if the data is a table.
     """
 
     splits: Splits
@@ -137,6 +169,7 @@ class LoadedData:
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
     training: Table | None = None
+    rows: TableRows | None = None
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
@@ -224,6 +257,7 @@ def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
         ("--group-by", data_options.group_by),
         ("--split-by", data_options.split_by),
         ("--drop", data_options.drop),
+        ("--where", data_options.where),
         ("--text", data_options.text),
     ):
         if value:
@@ -304,9 +338,12 @@ def _load_table(
         raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
     schema = _find_schema(whole, data_options)
     name = data_options.label or (schema.label.name if schema else "label" if "label" in whole.columns else "")
-    table, rows_kept = drop_unlabelled(whole, name)
-    groups = _find_groups(table, data_options.partition_by)
-    groups = np.array(table.files) if by_file and groups is None else groups
+    eligible, rows_eligible = select_eligible(whole, data_options.where)
+    table, labelled = drop_unlabelled(eligible, name)
+    rows_kept = np.array(rows_eligible)[labelled]
+    all_groups = _find_groups(whole, data_options.partition_by)
+    all_groups = np.array(whole.files) if by_file and all_groups is None else all_groups
+    groups = None if all_groups is None else all_groups[rows_kept]
     given = None if given is None else given[rows_kept]
     excluded = _list_excluded(table, name, data_options, schema)
     label = recognise_label(table, name, is_partial=data_options.is_partial) if schema is None else schema.label
@@ -335,8 +372,13 @@ def _load_table(
         warnings += _compare_with_known(table, schema, origin, labels, rows[0])
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = _build_splits(parts, rows, groups)
-    notes = (*_describe_table(whole, table, schema, labels), *schema.describe_changes(table), *division)
-    return LoadedData(splits, schema.to_json(), notes, tuple(warnings), table.select(rows[0].tolist()))
+    notes = (*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division)
+    if data_options.where:
+        notes += (f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(data_options.where)}",)
+    if groups is not None and all_groups is not None and len(emptied := np.setdiff1d(all_groups, groups)):
+        warnings.append(f"No row of {', '.join(emptied[:10])} is eligible and has a {name}, so no trainer gets any.")
+    places = TableRows(whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups)
+    return LoadedData(splits, schema.to_json(), notes, tuple(warnings), table.select(rows[0].tolist()), places)
 
 
 def _divide_table(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path, PureWindowsPath
@@ -27,6 +28,8 @@ VALIDATION_EXAMPLES = 64
 """The default of ``validation_examples``. Scoring time grows with it, and not with the size of the data."""
 ENCODING = "encoding"
 """Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
+_REPEATABLE = ("drop", "where")
+_CRITERION = re.compile(r"([^<>=!]+)(<=|>=|!=|==|=|<|>)([^<>=!]+)")
 
 
 @dataclass(frozen=True)
@@ -46,6 +49,7 @@ class TaskUri:
     - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights.
     - ``start_from``: an exported model, whose weights and encoding the chain begins with.
     - ``validation_examples``: on how many of its examples each validator scores a pretrained model.
+    - ``where``: eligibility criteria such as ``age>=18``, which a row must all meet. It may also occur several times.
     """
 
     path: str
@@ -62,8 +66,11 @@ class TaskUri:
     start_from: str = ""
     validation_examples: str = ""
     split_by: str = ""
+    where: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
+        for criterion in self.where:
+            parse_criterion(criterion)
         if self.tune not in ("", *TUNINGS):
             raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {self.tune!r}.")
         for name in ("text", "tune", "validation_examples"):
@@ -79,6 +86,20 @@ class TaskUri:
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}
         return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named, doseq=True, safe='/@')}"
+
+
+def parse_criterion(text: str) -> tuple[str, str, str]:
+    """Return the column, the sign and the value of an eligibility criterion. **Raises** UsageError.
+
+    >>> parse_criterion("age >= 18")
+    ('age', '>=', '18')
+    """
+    match = _CRITERION.fullmatch(text.strip())
+    if match is None or not text.isprintable():
+        raise UsageError(
+            f'--where needs one comparison in quotation marks, such as "age>=18" or "sex=female", not {text!r}.'
+        )
+    return match[1].strip(), match[2], match[3].strip().strip("'\"")
 
 
 def format_encoding(encoding: Mapping[str, Any]) -> bytes:
@@ -111,13 +132,14 @@ def parse_data_name(text: str) -> TaskUri:
     path, _, rest = text.partition("?")
     known = [item.name for item in fields(TaskUri)[1:]]
     pairs = parse_qsl(rest, keep_blank_values=True)
-    options = {name: value for name, value in pairs if name != "drop"}
+    options = {name: value for name, value in pairs if name not in _REPEATABLE}
     for name in options:
         if name not in known:
             raise UsageError(f"The task data has no option {name!r}{suggest(name, known)} Use {', '.join(known)}.")
     if not path:
         raise UsageError("The task data needs a file or folder, such as data:patients.csv?label=outcome.")
-    return TaskUri(path, drop=tuple(value for name, value in pairs if name == "drop" and value), **options)
+    drop, where = (tuple(value for name, value in pairs if name == each and value) for each in _REPEATABLE)
+    return TaskUri(path, drop=drop, where=where, **options)
 
 
 def is_inside(path: str) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -224,6 +224,34 @@ class ChainMetricTask(Protocol):
 
         The metric is NaN if the examples do not define it. After a UsageError, a validator reports only the loss.
         """
+
+
+@dataclass(frozen=True, eq=False)
+class Outcomes:
+    """What a model predicts for each example, and what was observed.
+
+    Args:
+        kind: ``classes``, ``number`` or ``survival``.
+        predicted: A logit for each class, (N, C); a number, (N,); or the logarithm of a relative hazard, (N,).
+        observed: Class numbers, (N,); numbers, (N,); or the time and then 1 for an event or 0 if censored, (N, 2).
+
+    Examples:
+        >>> import numpy as np
+        >>> from flobc import Outcomes
+        >>> Outcomes("classes", np.log([[0.9, 0.1], [0.3, 0.7]]), np.array([0, 1])).predicted.shape
+        (2, 2)
+    """
+
+    kind: Literal["classes", "number", "survival"]
+    predicted: npt.NDArray[Any]
+    observed: npt.NDArray[Any]
+
+
+class PredictingTask(Protocol):
+    """A task whose results page has discrimination and calibration. For other tasks, it has only their own metric."""
+
+    def predict_outcomes(self, vector: Vector, examples: Examples) -> Outcomes | None:
+        """Return the predictions in the order of the examples, or None unless each has exactly one known outcome."""
 
 
 class SegmentingTask(Protocol):

@@ -25,6 +25,8 @@ from flobc.data.loader import (
     UNBALANCED,
     DataOptions,
     LoadedData,
+    TableRows,
+    build_data_options,
     describe_left_out,
     find_most_frequent,
     load_own,
@@ -93,6 +95,7 @@ class DataTask(TorchTask):
         self._options = options
         self._validation_examples = int(options.validation_examples or VALIDATION_EXAMPLES)
         self._data: LoadedData | None = None
+        self._table: tuple[Path, DataOptions] | None = None
         self._notes: tuple[str, ...] = ()
 
     @property
@@ -229,14 +232,10 @@ class DataTask(TorchTask):
 
     def _load_splits(self, source: DataSource) -> Splits:
         options = self._options
-        schema = resolve(options.schema, source.directory) if options.schema else None
-        data_options = DataOptions(
-            options.label, options.partition_by, schema, int(options.size or 0), options.group_by, options.drop
-        )
-        data_options = replace(data_options, encoding=self._find_known(source), split_by=options.split_by)
+        data_options = replace(build_data_options(options, source.directory), encoding=self._find_known(source))
         pretrained = self._find_pretrained(source)
         if pretrained is not None:
-            data_options = replace(data_options, text=options.text, encode_picture=pretrained.encode_picture)
+            data_options = replace(data_options, encode_picture=pretrained.encode_picture)
         path = resolve(options.path, source.directory)
         data = load_own(path, data_options)
         self._choose_model(data.encoding)
@@ -246,7 +245,8 @@ class DataTask(TorchTask):
             if self._data is None:  # a task may load its data several times
                 for warning in (*describe_left_out(path), *data.warnings):
                     logger.warning("%s", warning)
-            self._data = replace(data, training=None)
+            self._data = replace(data, training=None, rows=None)
+            self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
             classes = list_classes(data.encoding)
             labels = data.splits.train.labels
             self.metrics, notes = choose_metrics(data.encoding, labels)
@@ -259,6 +259,10 @@ class DataTask(TorchTask):
             if options.start_from:
                 self._notes += (f"starts from {options.start_from}; test examples on which it was trained flatter it",)
         return data.splits
+
+    def read_rows(self) -> TableRows | None:
+        """Read the loaded table again, or return None for other data. Its texts are too large to keep in each node."""
+        return None if self._table is None else load_own(*self._table).rows
 
     def _set_objective(self, classes: Sequence[str], labels: Array) -> list[str]:
         """Choose the loss for these training labels, and return notes about it. **Raises** UsageError."""

@@ -18,6 +18,7 @@ from flobc.cli.run_options import (
     partition_by_option,
     split_by_option,
     text_option,
+    where_option,
 )
 from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
@@ -48,6 +49,7 @@ def data() -> None:
 @group_by_option()
 @split_by_option()
 @drop_option()
+@where_option()
 @text_option()
 @option("--out", FILE, "write the encoding to this new file")
 @option("--statistics", FILE, "write statistics for flobc data merge to this new file")
@@ -58,6 +60,7 @@ def describe(
     group_by: str | None,
     split_by: str | None,
     drop: tuple[str, ...],
+    where: tuple[str, ...],
     text: str | None,
     out: Path | None,
     statistics: Path | None,
@@ -75,6 +78,7 @@ def describe(
         group_by=group_by or "",
         split_by=split_by or "",
         drop=drop,
+        where=where,
         text=text,
         is_partial=is_partial,
     )

@@ -26,6 +26,7 @@ from flobc.frameworks.pytorch.objectives import (
     has_same_layout,
     predicts_next_token,
 )
+from flobc.task_api.capabilities import Outcomes
 
 Kind = Literal["classes", "flags", "numbers"]
 DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs losses-and-metrics losses`)"
@@ -128,6 +129,24 @@ def read_predictions(objective: Objective, outputs: Any, labels: Labels) -> Pred
     if answers != "numbers" and get_ignored(objective) != IGNORED:
         labels = labels.masked_fill(labels == get_ignored(objective), IGNORED)
     return _pair("numbers" if answers == "numbers" else "flags", scores, labels)
+
+
+def read_outcomes(objective: Objective, outputs: Any, labels: Labels, *, is_survival: bool) -> Outcomes | None:
+    """Return the predictions for a batch as arrays, or None unless each example has exactly one known outcome."""
+    if is_survival:
+        outputs, selected = select_compared(objective, outputs, labels)
+        risks = find_scores(outputs).cpu().double().flatten().numpy()
+        observed = require_tensor(selected).cpu().double().numpy()
+        return Outcomes("survival", risks, observed) if observed.shape == (len(risks), 2) else None
+    found = read_predictions(objective, outputs, labels)
+    if found is None or found.scores.dim() != 2 or found.labels.numel() != len(found.scores) or not found.known.all():
+        return None
+    scores = found.scores.cpu().double()
+    targets = found.targets.cpu().flatten()
+    if found.kind == "numbers":
+        return Outcomes("number", scores.flatten().numpy(), targets.double().numpy())
+    logits = scores if found.kind == "classes" else functional.pad(scores, (1, 0))
+    return Outcomes("classes", logits.numpy(), targets.numpy())
 
 
 def _compute_logarithm(probabilities: Tensor) -> Tensor:

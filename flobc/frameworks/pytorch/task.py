@@ -61,7 +61,7 @@ from flobc.frameworks.pytorch.objective_checks import (
 )
 from flobc.frameworks.pytorch.objectives import Measure, Objective
 from flobc.frameworks.pytorch.per_sample_gradients import PerSampleGradientMixin
-from flobc.frameworks.pytorch.predictions import DECLARE, Predictions, read_predictions
+from flobc.frameworks.pytorch.predictions import DECLARE, Predictions, read_outcomes, read_predictions
 from flobc.frameworks.pytorch.reported_metrics import MetricAccumulator, Metrics, choose_chain_metric, name_metrics
 from flobc.frameworks.pytorch.running_statistics import normalise_by_examples
 from flobc.frameworks.pytorch.training import Keep, LocalTraining, compute_means
@@ -69,6 +69,7 @@ from flobc.privacy.default_generators import mixing_seeds
 from flobc.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.task_api.calls import is_replaced
+from flobc.task_api.capabilities import Outcomes
 from flobc.task_api.shuffled_labels import compare_with_shuffled_labels
 from flobc.task_api.task import (
     DatasetExamples,
@@ -459,6 +460,23 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             )
         return advice
 
+    def predict_outcomes(self, vector: Vector, examples: Examples) -> Outcomes | None:
+        """Return each example's prediction and outcome, or None for masks, sequences and several targets.
+
+        A task with the metric ``concordance_index`` predicts survival.
+        """
+        if is_replaced(type(self), "evaluate", "predict_outcomes") or self._are_flags_unclear(examples):
+            return None
+        named = [metric for metric in name_metrics(self.metrics).values() if isinstance(metric, str)]
+        read = partial(read_outcomes, self._objective, is_survival="concordance_index" in named)
+        batches: list[Outcomes | None] = []
+        self._evaluate(vector, examples, judged=False, keep=lambda *pair: batches.append(read(*pair)), in_order=True)
+        parts = [part for part in batches if part is not None]
+        if len(parts) < len(batches) or sum(len(part.observed) for part in parts) != len(examples):
+            return None
+        predicted = np.concatenate([part.predicted for part in parts])
+        return Outcomes(parts[0].kind, predicted, np.concatenate([part.observed for part in parts]))
+
     def segment(self, vector: Vector, examples: Examples) -> npt.NDArray[np.uint8] | None:
         """Return the first example's image, true mask and predicted mask, (3, H, W), or None if there are no masks."""
         if is_replaced(type(self), "evaluate", "segment") or self._objective.answers in (None, "numbers"):
@@ -480,13 +498,15 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             return self.evaluate_many(vectors, examples)
         return [self._evaluate(vector, examples, judged=True) for vector in vectors]
 
-    def _evaluate(self, vector: Vector, examples: Examples, *, judged: bool, keep: Keep | None = None) -> Evaluation:
+    def _evaluate(
+        self, vector: Vector, examples: Examples, *, judged: bool, keep: Keep | None = None, in_order: bool = False
+    ) -> Evaluation:
         with torch.no_grad(), self._explained(examples):
             replica = self._replica(vector, examples, _EVALUATION_SEED)
             traits = self._find_traits(examples)
             replica.module.eval()
             parts = self._split(examples, replica, for_statistics=judged and normalise_by_examples(replica.module))
-            arranged = self._arrange(parts, len(examples) // self.default_settings.batch_size)
+            arranged = parts if in_order else self._arrange(parts, len(examples) // self.default_settings.batch_size)
             if self.inferer is not None:
                 arranged = (replace(part, inferer=self.inferer) for part in arranged)
             seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation, dropout_seed=_EVALUATION_SEED)
