@@ -106,6 +106,10 @@ def show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
     yield "federation", f"{proposed.version.name}, {proposed.record.federation.hex()}"
     yield "study", f"{proposal.name}, proposed by {proposed.proposer}: {proposal.purpose}"
     yield "consented", f"{_join(list(study.consents))}, with the data set {proposal.dataset}"
+    if not proposal.rounds:
+        return
+    if proposal.held_out:
+        yield "held out", _join(proposal.held_out)
     yield "validators", _join(list(study.validator_addresses))
     yield "settings", f"{show_count(proposal.rounds, 'round')}; {_escape(training)}"
 

@@ -19,6 +19,7 @@ ADDRESS = text("an address, HOST:PORT", metavar="ADDRESS")
 ADDRESSES = text("addresses, HOST:PORT,HOST:PORT", metavar="ADDRESSES")
 HEIGHT = whole(1, metavar="H")
 KEY = text("a public key of 64 hex digits or a file that holds one", metavar="KEY")
+SENTENCE = text("one line of text")
 NAME = text("a name", metavar="NAME")
 DEFAULT_PORT = 8080
 """The port of the explorer's pages."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,18 +15,23 @@ from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.cli.click_extensions import bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DIR
+from flobc.data.task_uri import is_inside
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
 from flobc.ports.sites import SiteClient
 from flobc.protocol.encoding import decode
-from flobc.site.overview import OVERVIEW, PROPOSALS, Overview, StudyView
+from flobc.site.directory import POLICY, RESULTS
+from flobc.site.overview import OUTCOMES, OVERVIEW, PROPOSALS, Overview, StudyView
 from flobc.site.requests import Request, encode_request, get_queue
 from flobc.studies.proposals import ProposedStudy, read_proposal
 from flobc.studies.records import BoardRecord
+from flobc.studies.reports import OutcomeProof
 from flobc.text.did_you_mean import suggest
 
 _ANSWER_S = 90.0
 """How long a command waits for its site. This allows for a record that the site has to send three times."""
 _POLL_S = 0.1
+_STARTING_S = 15.0
+"""A site that was just started has so long to write its first overview. Five on two cores need a third of it."""
 _START = "start it with: flobc site run"
 
 
@@ -49,7 +54,7 @@ class SiteLocation:
         if release.name is None:
             if release != ReleaseLocation():
                 raise UsageError("--namespace, --kubeconfig and --context describe a release; give --release NAME too.")
-            yield SiteFiles(self.directory or Path.cwd())
+            yield _await_first_start(self.directory or Path.cwd())
             return
         if self.directory is not None:
             raise UsageError("--dir and --release both name a site; give one of them.")
@@ -59,6 +64,14 @@ class SiteLocation:
         cluster = connect(release.kubeconfig, release.context)
         with open_site_client(cluster, release.namespace or "default", release.name) as client:
             yield client
+
+
+def _await_first_start(root: Path) -> SiteFiles:
+    files = SiteFiles(root)
+    until_s = time.monotonic() + _STARTING_S
+    while files.read(OVERVIEW) is None and (root / POLICY).exists() and time.monotonic() < until_s:
+        time.sleep(_POLL_S)
+    return files
 
 
 site_release_options = declare_release_options("the Helm release of a site", "a site on Kubernetes (in place of --dir)")
@@ -111,6 +124,41 @@ def find_study(overview: Overview, name: str) -> StudyView:
     return study
 
 
+def find_studies(overview: Overview, name: str) -> list[StudyView]:
+    """Return the study with this name, or the studies of this series. **Raises** like ``find_study``."""
+    return overview.list_studies(name) or [find_study(overview, name)]
+
+
+def await_site(client: SiteClient, describe_wait: Callable[[Overview], str], say: Callable[[str], None]) -> Overview:
+    """Return the overview once there is nothing to wait for, and ``say`` each new reason. **Raises** UsageError."""
+    overview = read_overview(client)
+    said = ""
+    while reason := describe_wait(overview):
+        if reason != said:
+            say(said := reason)
+        time.sleep(_POLL_S)
+        overview = read_running(client)
+    return overview
+
+
+def read_outcome_proof(client: SiteClient, study: StudyView) -> OutcomeProof | None:
+    """Return the unchecked records about a study's end, or None if it has not started. **Raises** DataError."""
+    data = client.read(f"{OUTCOMES}/{study.digest.hex()}")
+    try:
+        return None if data is None else decode(OutcomeProof, data)
+    except RemoteProtocolError as error:
+        raise DataError(f"The site's copy of the reports of {study.name} is damaged; start the site again.") from error
+
+
+def copy_results(client: SiteClient, study: StudyView, folder: Path) -> None:
+    """Copy the site's model and chain of a study, if it has them. **Raises** FlobcError."""
+    for file in study.files:
+        if not is_inside(file):
+            raise DataError(f"The site names the file {file!r}, which lies outside the study's results.")
+        (folder / file).parent.mkdir(parents=True, exist_ok=True)
+        client.copy(f"{RESULTS}/{study.name}/{file}", folder / file)
+
+
 def read_study(client: SiteClient, overview: Overview, study: StudyView) -> ProposedStudy:
     """Return a study's proposal, checked against its digest. **Raises** DataError."""
     try:
@@ -125,7 +173,7 @@ def read_study(client: SiteClient, overview: Overview, study: StudyView) -> Prop
 def leave_request(client: SiteClient, request: Request) -> str:
     """Leave a request, and return its name. Names grow with time, so the site takes requests in their order."""
     name = f"{time.time_ns():x}{secrets.token_hex(4)}"
-    client.submit(get_queue(request), name, encode_request(request))
+    client.submit(get_queue(request), name, encode_request(request, client.get_user()))
     return name
 
 

@@ -8,15 +8,16 @@ from __future__ import annotations
 import difflib
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from hashlib import sha256
 from typing import Any
 
 from flobc.analysis.problem_notices import list_site_warnings
 from flobc.cli.model_report import describe_site_table
 from flobc.cli.output import show_text
-from flobc.config.run_parameters import describe_site_scores
+from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
@@ -25,11 +26,12 @@ from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.params import PICO
 from flobc.protocol.quorum import get_fault_tolerance
+from flobc.results.figures import SiteFigures
 from flobc.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.site.overview import DatasetView, Overview, StudyView
 from flobc.studies.consent import compute_trainer_budget
 from flobc.studies.policy import FEWEST_EXAMPLES
-from flobc.studies.proposals import SCHEMA, ProposedStudy
+from flobc.studies.proposals import SCHEMA, ProposedStudy, find_options
 from flobc.studies.records import Proposal
 from flobc.task_api.train_settings import decode_train_settings
 from flobc.text.formatting import show_count
@@ -39,6 +41,11 @@ SHORT_DIGITS = 32
 """People give at least so many digits of a digest. With fewer, a proposer could find two studies that share them."""
 _LAST_DEADLINE_S = 253_402_300_799
 """The end of the year 9999, where Python's dates end."""
+_KINDS = {
+    "description": "a description of the sites' patients; nothing is trained",
+    "training": "a training; each site then measures the best model",
+    "validation": "a validation of an earlier model; nothing is trained",
+}
 
 
 def _parse_digest(text: str) -> str:
@@ -65,6 +72,17 @@ class Review:
         return self.overview.datasets.get(self.study.proposal.dataset)
 
 
+def compute_review_digest(views: Sequence[StudyView]) -> bytes:
+    """Return the digest that a steward approves: that of a study, or one over all studies of a series."""
+    return views[0].digest if len(views) == 1 else sha256(b"".join(view.digest for view in views)).digest()
+
+
+def describe_views(views: Sequence[StudyView]) -> dict[str, Any]:
+    """Return a study, or the studies of a series, as JSON data."""
+    described = [view.model_dump(mode="json") for view in views]
+    return described[0] if len(views) == 1 else {"digest": compute_review_digest(views).hex(), "studies": described}
+
+
 def describe_review(review: Review) -> dict[str, Any]:
     """Return a study as JSON data."""
     proposal = review.study.proposal
@@ -79,9 +97,10 @@ def describe_review(review: Review) -> dict[str, Any]:
         "sizes": proposal.sizes,
         "approved_sizes": review.study.approved_sizes,
         "known_to_differ": list(proposal.known_to_differ),
+        "held_out": list(proposal.held_out),
         "task": genesis.task,
         "code": genesis.code.hex() or None,
-        "sources": _list_sources(proposal),
+        "sources": list_sources(proposal),
         "settings": _list_settings(proposal),
         "epsilon": compute_trainer_budget(review.study),
         "compared_with": review.before and review.before.proposal.name,
@@ -101,25 +120,79 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
     for name, answer in view.sites.items():
         yield f"site {name}", str(answer)
-    yield "needs", f"{show_count(proposal.min_sites, 'site')}, and {proposal.min_validators} of them as validators"
     yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
-    yield from _show_task(proposal)
-    yield "rounds", str(proposal.rounds)
-    yield "training", _join(_list_training(proposal))
-    yield "rules", _join(describe_params(proposal.genesis.params))
-    yield from show_weights(review.study)
-    yield "privacy", _show_privacy(review)
-    yield from _show_readers(review)
+    yield from show_design(proposal)
+    if proposal.rounds:
+        yield from show_weights(review.study)
+        yield "privacy", _show_privacy(review)
+        yield from _show_readers(review)
+    yield "report", _show_report(review)
     yield from (("caution", sentence) for sentence in _list_cautions(review))
     yield from (("caution", sentence) for sentence in compare_with_claims(view.site_table))
-    if note := describe_site_scores(proposal.genesis.params, len(_list_validators(review))):
+    if proposal.rounds and (note := describe_site_scores(proposal.genesis.params, len(_list_validators(review)))):
         yield "note", note
+
+
+def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
+    """Yield what a proposal asks of any site, as names and values."""
+    yield "kind", _KINDS[proposal.kind]
+    validators = f", and {proposal.min_validators} of them as validators" if proposal.rounds else ""
+    yield "needs", show_count(proposal.min_sites, "site") + validators
+    if proposal.held_out:
+        yield "only measures", ", ".join(proposal.held_out)
+    yield from _show_task(proposal)
+    if (start := proposal.start) is not None:
+        origin = f"the study {start.study}" if start.study else "outside the federation"
+        weights = "its weights are in the proposal" if start.vector else "each site needs a copy"
+        yield "earlier model", f"{proposal.genesis.initial_model.hex()[:12]}, from {origin}; {weights}"
+    if proposal.rounds:
+        yield "rounds", f"{proposal.rounds}{'; then each site also trains alone' if proposal.compare_alone else ''}"
+        yield "training", _join(_list_training(proposal))
+        usual = describe_params(ResolvedSettings().params)
+        other = {
+            name: value for name, value in describe_params(proposal.genesis.params).items() if value != usual.get(name)
+        }
+        yield "rules", "FLoBC's own" + (f", with {_join(other)}" if other else "")
+
+
+def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
+    """Yield what the site has found when it tried a study on its data, as names and values."""
+    check = view.check
+    if view.is_checking:
+        yield "check", "the site is trying the study on its data"
+    elif check is None:
+        yield from [("check", "follows the approval, before the site consents")] if view.waits_for else ()
+    else:
+        verdict = "has findings" if check.findings else "passed"
+        yield "check", "failed" if check.error else f"{verdict}, with {show_count(check.patients, 'patient')}"
+        yield from ((f"{item.level} ({item.topic})", item.sentence) for item in check.findings)
+
+
+def show_figures(figures: SiteFigures) -> Iterator[tuple[str, str]]:
+    """Yield what a report says about a site's patients, as names and values."""
+
+    def show(count: int | None) -> str:
+        return "hidden" if count is None else str(count)
+
+    flow = figures.flow
+    yield (
+        "patients",
+        f"{show(flow.patients)}; not eligible {show(flow.ineligible)}, no outcome {show(flow.without_outcome)}",
+    )
+    for column in filter(None, (figures.outcome, *figures.columns)):
+        moments = [f"mean {column.moments.mean:g}", f"SD {column.moments.deviation:g}"] if column.moments else []
+        yield (
+            column.name,
+            ", ".join((*moments, *(f"{cell.name or cell.role} {show(cell.count)}" for cell in column.cells))),
+        )
 
 
 def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
     """Yield what decides each site's weight, as names and values."""
     proposal = study.proposal
     weight_by = proposal.genesis.params.weights.weight_by
+    if not proposal.rounds:
+        return
     if weight_by == "examples":
         yield from _show_sizes(study)
     elif weight_by == "claims":
@@ -138,7 +211,7 @@ def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
 
 def _show_sizes(study: ProposedStudy) -> Iterator[tuple[str, str]]:
     proposal = study.proposal
-    sizes = {name: proposal.sizes.get(name, 0) for name in proposal.sites}
+    sizes = {name: proposal.sizes.get(name, 0) for name in proposal.trainers}
     approved = study.approved_sizes
     if proposal.sizes:
         meaning = "; these are the shares of the weight if all take part at equal trust" if all(sizes.values()) else ""
@@ -172,8 +245,9 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
     for problem in () if progress is None else (*filter(None, [progress.failure]), *progress.problems):
         if problem not in list_site_warnings(view.site_table):  # these follow the table
             yield "problem", problem
-    if view.files:
-        yield "result", f"the site has the model; get it with: flobc study export {view.name} --out DIR"
+    yield from (("problem", sentence) for sentence in view.ignored)
+    if view.reported:
+        yield "results", f"from {', '.join(view.reported)}; get them with: flobc study export {view.name} --out DIR"
 
 
 def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
@@ -183,8 +257,8 @@ def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
     """
     proposal = review.study.proposal
     before = None if review.before is None else review.before.proposal
-    old = {} if before is None else _list_sources(before)
-    sources = _list_sources(proposal)
+    old = {} if before is None else list_sources(before)
+    sources = list_sources(proposal)
     if before is not None:
         yield f"Compared with {before.name}, which a steward has approved here:"
         yield from _show_changed_settings(before, proposal)
@@ -206,7 +280,8 @@ def _show_line(line: str) -> str:
     return show_text(line.expandtabs())
 
 
-def _list_sources(proposal: Proposal) -> dict[str, str]:
+def list_sources(proposal: Proposal) -> dict[str, str]:
+    """Return the texts of a proposal's code, requirements and schema by name."""
     files = {**proposal.files, REQUIREMENTS: "\n".join(proposal.requirements).encode(), SCHEMA: proposal.schema}
     return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
 
@@ -224,8 +299,8 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "rounds": proposal.rounds,
         "sizes": _join(proposal.sizes) or "none",
         "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
-        **_list_training(proposal),
-        **describe_params(proposal.genesis.params),
+        "held_out": ", ".join(proposal.held_out) or "none",
+        **(_list_training(proposal) | describe_params(proposal.genesis.params) if proposal.rounds else {}),
     }
 
 
@@ -247,14 +322,17 @@ def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
     if proposal.schema:
         try:
             encoding = read_encoding(json.loads(proposal.schema), "The schema")
-            yield "predicts", encoding.label.name
+            yield "outcome", encoding.label.name
             yield "reads", ", ".join(encoding.inputs)
         except (ValueError, RecursionError, UsageError):
             yield "reads", "unknown, because the schema is damaged; the study cannot run"
     elif genesis.task.startswith(f"{PREFIX}:"):
-        yield "predicts", parse_data_name(genesis.task.removeprefix(f"{PREFIX}:")).label or "the label or class"
+        yield "outcome", parse_data_name(genesis.task.removeprefix(f"{PREFIX}:")).label or "the label or class"
         yield "reads", "the whole data set"
-    yield "model", f"{genesis.model.size:,} numbers"
+    if (options := find_options(proposal)) and options.where:
+        yield "eligible", " and ".join(options.where)
+    if proposal.kind != "description":
+        yield "model", f"{genesis.model.size:,} numbers"
     if not proposal.files:
         yield "code", "none; only FLoBC's own code runs"
         return
@@ -284,12 +362,29 @@ def _list_validators(review: Review) -> list[str]:
     if review.view.chain is not None:
         return list(review.view.validators)
     possible = {name for name, answer in review.view.sites.items() if answer.state in ("waiting", "consented")}
-    return [card.name for card in review.study.version.cards if card.address and card.name in possible]
+    return [
+        card.name
+        for card in review.study.version.cards
+        if card.address and card.name in possible & {*review.view.trainers}
+    ]
+
+
+def _name_everyone(review: Review) -> str:
+    version = review.study.version
+    return f"every member of {version.name} ({', '.join(card.name for card in version.cards)}) and Kafka's operator"
+
+
+def _show_report(review: Review) -> str:
+    dataset = review.dataset
+    if dataset is not None and dataset.budget is not None:
+        return "has no figures, because the data set has a privacy budget"
+    results = "" if review.view.kind == "description" else ", and how well the model does here"
+    hidden = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""
+    return f"counts of patients and table 1{results}, for {_name_everyone(review)}.{hidden}"
 
 
 def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
-    version = review.study.version
-    everyone = f"every member of {version.name} ({', '.join(card.name for card in version.cards)}) and Kafka's operator"
+    everyone = _name_everyone(review)
     verb = "are" if review.view.chain else "may be"
     validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
     is_encrypted = review.study.proposal.genesis.params.payloads == "encrypted"
@@ -310,10 +405,22 @@ def _list_cautions(review: Review) -> Iterator[str]:
     if review.study.pretrained:
         yield f"the site downloads {review.study.pretrained} from the hub, where its author can change it"
         yield "the download fails unless site.yaml lists the hub under hosts, or shares a cache (flobc docs sites)"
+    if review.study.options and review.study.options.where:
+        yield "two studies whose criteria differ by few patients reveal these patients; compare it with earlier ones"
+    if proposal.start is not None and not proposal.start.study:
+        yield "the proposer has chosen the first model's weights, with which it can ask about single patients"
+    if proposal.rounds:
+        yield from _list_training_cautions(review)
+
+
+def _list_training_cautions(review: Review) -> Iterator[str]:
+    proposal = review.study.proposal
+    if proposal.keep_updates:
+        yield "each validator keeps all updates, and can give them to an auditor"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
     for name, size in proposal.sizes.items():
-        if len(proposal.sizes) == len(proposal.sites) > 1 and 2 * size > sum(proposal.sizes.values()):
+        if len(proposal.sizes) == len(proposal.trainers) > 1 and 2 * size > sum(proposal.sizes.values()):
             yield f"{name} has most of the weight, so it can control the model, and the models resemble its updates"
     if proposal.min_validators == 1:
         yield "a single validator may be left to decide alone"

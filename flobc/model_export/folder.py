@@ -1,4 +1,4 @@
-"""The files of an exported model's folder."""
+"""The files of an exported model's folder, and of a study's folder around it."""
 
 from pathlib import Path
 
@@ -6,8 +6,17 @@ MANIFEST = "flobc.json"
 VECTOR = "flobc.vector"
 BLOCKS = "flobc.blocks"
 GENESIS = "genesis"
+REPORTS = "reports"
+FOLDS = "studies"
 
 
 def is_model_folder(path: Path) -> bool:
     """Return whether this is the folder of an exported model, even an incomplete one."""
     return (path / BLOCKS).is_file() or ((path / MANIFEST).is_file() and not (path / "blocks").is_dir())
+
+
+def is_study_folder(path: Path) -> bool:
+    """Return whether ``flobc study export`` has written this folder, for a study or for a series."""
+    return any(
+        (each / "study.json").is_file() and not (each / GENESIS).exists() for each in (path, *path.glob(f"{FOLDS}/*"))
+    )

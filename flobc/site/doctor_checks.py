@@ -36,7 +36,16 @@ def _examine_study(overview: Overview, study: StudyView) -> Iterator[CheckResult
     check = f"study {study.name}"
     own = study.sites.get(overview.name)
     progress = study.progress
-    if own is not None and own.state == "waiting":
+    is_relevant = own is not None and own.state != "finished"
+    for finding in study.check.findings if study.check and is_relevant else ():
+        yield CheckResult("warning", check, f"{finding.topic}: {finding.sentence}")
+    for sentence in study.ignored:
+        yield CheckResult("warning", check, sentence)
+    if own is not None and own.state == "finished" and progress and progress.failure:
+        yield CheckResult("warning", check, progress.failure)
+    elif study.waits_for == "check":
+        yield CheckResult("ok", check, "the site tries it on its data")
+    elif own is not None and own.state == "waiting":
         obstacle = f" At present, {overview.obstacle}." if overview.obstacle else ""
         yield CheckResult(
             "warning", check, f"waits for this site's answer.{obstacle}", f"flobc study show {study.name}"

@@ -16,15 +16,17 @@ import json
 import logging
 import os
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from flobc.data.csv_tables import Table
 from flobc.data.disclosure import FEWEST_PERSONS, is_derived_from, protect_encoding, require_frequent_classes
-from flobc.data.loader import DataOptions, LoadedData, load_own, read_schema, read_tables
+from flobc.data.eligibility import select_eligible
+from flobc.data.loader import DataOptions, LoadedData, build_data_options, load_own, read_schema, read_tables
 from flobc.data.table_encoding import TableEncoding, drop_unlabelled, read_encoding
-from flobc.data.task_uri import TaskUri, is_pretrained, require_private_encoding
+from flobc.data.task_uri import TaskUri, require_private_encoding
 from flobc.errors import DataError, UsageError, describe_origin
 from flobc.site.overview import DatasetView
 
@@ -45,6 +47,7 @@ class Sample:
         schema: The path of ``--schema``.
         has_budget: Whether the site's data has a privacy budget.
         is_schema_public: Whether the proposer states that the schema describes no private data.
+        min_patients: The threshold of the site's data.
     """
 
     own: Path | None = None
@@ -52,6 +55,7 @@ class Sample:
     schema: Path | None = None
     has_budget: bool = False
     is_schema_public: bool = False
+    min_patients: int = FEWEST_PERSONS
 
     @property
     def path(self) -> Path | None:
@@ -66,8 +70,10 @@ def find_sample(
     paths = {each: root / Path(view.path).expanduser() for each, view in datasets.items()} if root else {}
     readable = {each: path for each, path in paths.items() if os.access(path, os.R_OK)}
     in_data = [each for each, path in readable.items() if data and _is_same_data(data, path)]
-    has_budget = any(view.budget is not None for each, view in datasets.items() if each in (name, *in_data))
-    return Sample(data, None, schema, has_budget) if in_data else Sample(readable.get(name), data, schema, has_budget)
+    views = [view for each, view in datasets.items() if each in (name, *in_data)]
+    own, examples = (data, None) if in_data else (readable.get(name), data)
+    fewest = max((view.min_patients for view in views), default=FEWEST_PERSONS)
+    return Sample(own, examples, schema, any(view.budget is not None for view in views), min_patients=fewest)
 
 
 def _is_same_data(first: Path, second: Path) -> bool:
@@ -100,13 +106,11 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
 
     **Raises** UsageError if the proposal would reveal a person.
     """
-    text = task.text if is_pretrained(task.model) else None
-    options = DataOptions(task.label, group_by=task.group_by, split_by=task.split_by, drop=task.drop, text=text)
     if sample.schema is not None:
-        return _format(_read_given(sample.schema, sample, is_private=is_private))
+        return _format(_read_given(sample.schema, task, sample, is_private=is_private))
     if sample.path is None:
         raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
-    loaded = load_own(sample.path, options)
+    loaded = load_own(sample.path, build_data_options(replace(task, schema=""), None))
     if loaded.training is None:
         _validate_images(sample.path.name, loaded, sample)
         return b""
@@ -114,37 +118,75 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
         raise UsageError(f"{_BUDGET}; give {_PUBLIC_SCHEMA}.")
     if is_private:
         require_private_encoding(task)
-    return _format(_protect(read_encoding(loaded.encoding, sample.path.name), sample.path))
+    return _format(_protect(read_encoding(loaded.encoding, sample.path.name), sample.path, task, sample))
 
 
-def _read_given(path: Path, sample: Sample, *, is_private: bool) -> TableEncoding:
-    schema = read_schema(path)
-    training = None if sample.own is None else load_own(sample.own, DataOptions(schema=path)).training
-    if sample.own is None or training is None or not is_derived_from(schema, training):
-        if not sample.is_schema_public:  # it may be of last week's table, which no comparison can show
+def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
+    """Return the schema of a model from outside the federation. It cannot be changed, because the weights need it.
+
+    **Raises** UsageError if it has the site's own exact figures, or anything that is rare at the site.
+    """
+    if _is_own(encoding, sample):
+        raise UsageError(
+            "The earlier model has exact figures of the site's data, which all members would see; train it in a study."
+        )
+    if not sample.is_schema_public:
+        common = None
+        if sample.own is not None and not sample.has_budget:
+            with suppress(DataError):
+                common, _ = protect_encoding(encoding, _read_rows(sample.own, encoding), sample.min_patients)
+        if common is None or _list_values(common) != _list_values(encoding):
             raise UsageError(
-                f"All members would see {path.name} as it is, and a schema of private rows can reveal single persons; "
-                "leave out --schema, or add --schema-is-public if it reveals no person."
+                "All members would see the earlier model's columns and values, and those of private rows can reveal "
+                "single persons; add --schema-is-public if they reveal no person."
             )
+    logger.warning("All members see the earlier model's columns and values, and the exact means of its training data.")
+    return _format(encoding)
+
+
+def _list_values(encoding: TableEncoding) -> list[tuple[str, tuple[str, ...]]]:
+    return [(column.name, column.values) for column in encoding.columns if column.width]
+
+
+def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
+    training = None if sample.own is None else load_own(sample.own, DataOptions(encoding=encoding.to_json())).training
+    return training is not None and is_derived_from(encoding, training)
+
+
+def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
+    schema = read_schema(path)
+    is_own = _is_own(schema, sample)
+    if sample.is_schema_public and not is_own:
         return schema
-    if sample.has_budget or is_private:
+    # It may be of last week's table, which no comparison can show.
+    if sample.own is not None and not (sample.has_budget or is_private):
+        logger.warning("%s gives the columns. Its values and means stay only with --schema-is-public.", path.name)
+        return _protect(schema, sample.own, task, sample)
+    if is_own:
         raise UsageError(
             f"{path.name} has exact figures of the site's data, which no privacy budget covers; give {_PUBLIC_SCHEMA}."
         )
-    return _protect(schema, sample.own)
+    raise UsageError(
+        f"All members would see {path.name} as it is, and a schema of private rows can reveal single persons; add "
+        "--schema-is-public if it reveals no person."
+    )
 
 
-def _protect(encoding: TableEncoding, path: Path) -> TableEncoding:
-    table, _ = drop_unlabelled(read_tables(path), encoding.label.name)
+def _read_rows(path: Path, encoding: TableEncoding, where: Sequence[str] = ()) -> Table:
+    return drop_unlabelled(select_eligible(read_tables(path), where)[0], encoding.label.name)[0]
+
+
+def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample) -> TableEncoding:
+    table = _read_rows(path, encoding, task.where)
     try:
-        protected, sentences = protect_encoding(encoding, table)
+        protected, sentences = protect_encoding(encoding, table, sample.min_patients)
     except DataError as error:
         raise UsageError(f"{error} You can give {_PUBLIC_SCHEMA} instead.") from error
     logger.warning(
         "All members see the schema of %s: its columns, the values that at least %d persons have, and rounded means "
         "and scales without outliers. %s",
         path.name,
-        FEWEST_PERSONS,
+        sample.min_patients,
         " ".join(sentences),
     )
     return protected
@@ -159,7 +201,8 @@ def _validate_images(name: str, loaded: LoadedData, sample: Sample) -> None:
         raise UsageError(f"{_BUDGET}; give {_PUBLIC_EXAMPLES}, in a folder for each class.")
     parts = (loaded.splits.train, loaded.splits.validation, loaded.splits.test)
     counts = Counter(loaded.encoding["classes"][label] for part in parts for label in part.labels)
-    require_frequent_classes(name, sorted(each for each, count in counts.items() if count < FEWEST_PERSONS))
+    rare = sorted(each for each, count in counts.items() if count < sample.min_patients)
+    require_frequent_classes(name, rare, sample.min_patients)
     logger.warning("All members can find out the classes and the format of %s. Each image counts as one person.", name)
 
 

@@ -15,10 +15,16 @@ from flobc.errors import UsageError
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import compute_digest
-from flobc.site.proposal_disclosure import Sample, describe_data, reading_public_examples
+from flobc.results.disclosure import release
+from flobc.results.figures import SiteFigures
+from flobc.results.measuring import describe_site, is_cheap_alone
+from flobc.site.earlier_model import Origin, continue_task, start_from
+from flobc.site.proposal_disclosure import Sample, describe_data, describe_model, reading_public_examples
+from flobc.studies.board import MAX_OPEN_PROPOSALS
+from flobc.studies.documents import explaining, validate_names
 from flobc.studies.federation import Card, FederationVersion
 from flobc.studies.policy import FEWEST_VALIDATORS
-from flobc.studies.proposals import SCHEMA
+from flobc.studies.proposals import SCHEMA, find_options, name_fold
 from flobc.studies.records import Proposal
 from flobc.tasks.registry import split_flower_name
 from flobc.tasks.task_code import find_task_code
@@ -29,8 +35,10 @@ from flobc.text.did_you_mean import suggest
 class Terms:
     """What a proposal says beside its task and settings. ``Proposal`` has the meanings.
 
-    Without ``sites``, all members with the data set are invited. The minima default to those of standing consent.
+    Without ``sites``, all members with the data set are invited; to a validation, only those that did not train the
+    model, if there are any. The minima default to those of standing consent.
     ``sizes`` replace the approved sizes of the sites that they name. With None, the study has no agreed sizes.
+    A study that ``is_training`` has rounds. Small models are always compared with each site alone.
     """
 
     name: str
@@ -42,24 +50,37 @@ class Terms:
     min_validators: int | None = None
     sizes: Mapping[str, int] | None = field(default_factory=dict)
     known_to_differ: tuple[str, ...] = ()
+    is_training: bool = True
+    held_out: tuple[str, ...] = ()
+    compare_alone: bool = False
+    keep_updates: bool = False
 
 
 def build_proposal(
-    version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample
+    version: FederationVersion,
+    terms: Terms,
+    task: str | TaskUri,
+    given: Given,
+    sample: Sample,
+    origin: Origin | None = None,
 ) -> Proposal:
     """Return the proposal of a task's name, or of a task without code. ``given`` are the researcher's parameters.
 
+    ``origin`` is the model from which the study starts.
+
     **Raises** UsageError if no chain can run with these values.
     """
-    invited = _choose_sites(version, terms)
-    min_sites = terms.min_sites or min(FEWEST_HIDING, len(invited))
-    able = sum(bool(card.address) for card in invited)
-    if min_sites > len(invited):
-        raise UsageError(f"--min-sites is {min_sites}, but only {len(invited)} sites are invited; lower it.")
+    invited = _choose_sites(version, terms, origin)
+    counted = [card for card in invited if card.name not in terms.held_out]
+    if not counted:
+        raise UsageError("--hold-out leaves no site to train; to measure a model, use --start-from with --rounds 0.")
+    min_sites = terms.min_sites or (min(FEWEST_HIDING, len(counted)) if terms.is_training else 1)
+    if min_sites > len(counted):
+        raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
     schema = b""
     if isinstance(task, TaskUri):
-        is_private = bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier"))
-        schema = describe_data(task, sample, is_private=is_private)
+        task = task if origin is None else continue_task(origin, task)
+        schema = _describe(task, given, sample, origin)
         name = str(replace(task, path=terms.dataset, schema=SCHEMA if schema else ""))
         folder = Path.cwd()
     else:
@@ -70,26 +91,26 @@ def build_proposal(
         fixed = {
             "task": name,
             "data_dir": data if isinstance(task, TaskUri) else data / terms.dataset,
-            "trainers": len(invited),
+            "trainers": len(counted),
             "sync": "bsp",
             "min_updates": min_sites,
         }
-        settings, loaded = resolve({**given, **fixed}, purpose="study")
+        settings, loaded = resolve({**_inherit(origin), **given, **fixed}, purpose="study")
         genesis, _ = build_genesis(settings, loaded, (), ())
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(name)
         files = {} if code is None else code.read_files()
-    sites = tuple(card.name for card in invited)
-    approved = version.get_sizes(terms.dataset, sites) if genesis.params.weights.weight_by == "examples" else {}
-    return Proposal(
+    trainers = [card.name for card in counted if terms.is_training]
+    approved = version.get_sizes(terms.dataset, trainers) if genesis.params.weights.weight_by == "examples" else {}
+    proposal = Proposal(
         version=compute_digest(version),
         name=terms.name,
         purpose=terms.purpose,
-        sites=sites,
+        sites=tuple(card.name for card in invited),
         dataset=terms.dataset,
-        rounds=settings.rounds,
+        rounds=settings.rounds if terms.is_training else 0,
         min_sites=min_sites,
-        min_validators=terms.min_validators or max(1, min(FEWEST_VALIDATORS, able)),
+        min_validators=_count_validators(terms, counted),
         deadline_s=terms.deadline_s,
         seed=settings.seed,
         genesis=replace(genesis, salt=secrets.token_bytes(len(genesis.salt))),
@@ -98,20 +119,87 @@ def build_proposal(
         schema=schema,
         sizes={} if terms.sizes is None else {**approved, **terms.sizes},
         known_to_differ=terms.known_to_differ,
+        held_out=terms.held_out,
+        compare_alone=terms.is_training and (terms.compare_alone or is_cheap_alone(genesis.model)),
+        keep_updates=terms.keep_updates,
     )
+    return proposal if origin is None else start_from(proposal, origin)
 
 
-def _choose_sites(version: FederationVersion, terms: Terms) -> list[Card]:
+def build_series(
+    version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample, origin: Origin | None
+) -> list[Proposal]:
+    """Return the same proposal once for each invited site, with this site held out. **Raises** UsageError."""
+    invited = _choose_sites(version, terms, origin)
+    if not 2 <= len(invited) <= MAX_OPEN_PROPOSALS:
+        raise UsageError(f"--leave-one-site-out needs 2 to {MAX_OPEN_PROPOSALS} sites; choose them with --sites.")
+    with explaining("The series cannot be proposed", "choose a shorter name"):
+        validate_names(*(name_fold(terms.name, card.name) for card in invited))
+    first = build_proposal(version, replace(terms, held_out=(invited[0].name,)), task, given, sample, origin)
+    is_sized = terms.sizes is not None and first.genesis.params.weights.weight_by == "examples"
+    sizes = (version.get_sizes(terms.dataset, first.sites) if is_sized else {}) | first.sizes
+    return [
+        replace(
+            first,
+            name=name_fold(terms.name, out),
+            series=terms.name,
+            held_out=(out,),
+            min_validators=_count_validators(terms, [card for card in invited if card.name != out]),
+            sizes={name: size for name, size in sizes.items() if name != out},
+            known_to_differ=tuple(name for name in first.known_to_differ if name != out),
+            compare_alone=terms.compare_alone,
+        )
+        for out in first.sites
+    ]
+
+
+def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
+    """Return what the proposer's site would report about its patients, or None if only the site can tell.
+
+    **Raises** DataError if the site's data does not fit the proposal.
+    """
+    options = find_options(proposal)
+    if options is None or sample.own is None or sample.has_budget:
+        return None
+    with _arrange_data(proposal.dataset, sample.own, proposal.schema) as data:
+        return release(describe_site(options, data, sample.min_patients), sample.min_patients, proposal.schema)
+
+
+def _count_validators(terms: Terms, trainers: list[Card]) -> int:
+    able = sum(bool(card.address) for card in trainers)
+    return (terms.min_validators or max(1, min(FEWEST_VALIDATORS, able))) if terms.is_training else 0
+
+
+def _inherit(origin: Origin | None) -> Given:
+    """Return the settings on which the earlier model's digest depends, and the division of the sites' examples."""
+    if origin is None:
+        return {}
+    return {
+        "chunk_size": origin.genesis.model.chunk_size,
+        **({"seed": origin.study.proposal.seed} if origin.study else {}),
+    }
+
+
+def _describe(task: TaskUri, given: Given, sample: Sample, origin: Origin | None) -> bytes:
+    if origin is None or origin.encoding is None:
+        return describe_data(task, sample, is_private=bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier")))
+    return describe_model(origin.encoding, sample) if origin.study is None else origin.study.proposal.schema
+
+
+def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | None) -> list[Card]:
     cards = {card.name: card for card in version.cards if terms.dataset in card.sizes}
     if not cards:
         known = sorted({name for card in version.cards for name in card.sizes})
         raise UsageError(
             f"No member has a data set {terms.dataset!r}{suggest(terms.dataset, known)} See: flobc federation show"
         )
-    for name in terms.sites:
+    for name in (*terms.sites, *terms.held_out):
         if name not in cards:
             raise UsageError(f"{name} is no member with the data set {terms.dataset}; choose among {', '.join(cards)}.")
-    return [card for name, card in cards.items() if name in terms.sites or not terms.sites]
+    if terms.sites:
+        return [card for name, card in cards.items() if name in (*terms.sites, *terms.held_out)]
+    trained = origin.trainers if origin and not terms.is_training else ()
+    return [card for name, card in cards.items() if name not in trained] or list(cards.values())
 
 
 def _enter_code(task: str) -> tuple[str, Path]:

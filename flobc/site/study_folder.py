@@ -18,7 +18,7 @@ import os
 import shutil
 import zipfile
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from pydantic import BaseModel, SecretStr, ValidationError
@@ -27,19 +27,15 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, sync_directory
 from flobc.adapters.filesystem.key_files import encode_key
 from flobc.adapters.filesystem.record_log import FileLastHeader
-from flobc.analysis.delivered_model import choose_height
-from flobc.analysis.site_table import SiteTable, read_site_table
-from flobc.chain.readers import open_chain
-from flobc.chain.verification import require_chain_id, verify_chain
+from flobc.analysis.site_table import SiteTable
 from flobc.data.party_files import new_directory
-from flobc.errors import DataError, FlobcError, IncompleteError, describe_origin
-from flobc.model_export.proof import verify_model
+from flobc.errors import DataError, FlobcError, describe_origin
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.runtime.credentials import KafkaAccess
-from flobc.site.directory import MODEL, SiteSecrets
+from flobc.site.delivered_files import verify_result
+from flobc.site.directory import SiteSecrets
 from flobc.site.job_folder import MAX_FIGURES_BYTES
-from flobc.studies.chain_study import build_annotations
 from flobc.studies.checks import Measurement
 from flobc.studies.consent import compute_trainer_budget, derive_node_seed
 from flobc.studies.documents import encode_document
@@ -50,7 +46,6 @@ PLAN = "plan.json"
 PROGRESS = "progress.json"
 RESULT = "result.zip"
 MEASUREMENT = "measurement.json"
-CHAIN = "chain.flobc.zip"
 NODES = ("explorer", "trainer", "validator", "ledger", "redis")
 """The processes of a study, in the order in which they are stopped."""
 _MAX_PROGRESS_BYTES = 1 << 18
@@ -226,29 +221,6 @@ class StudyFolder:
         removed = self.root.with_name(f".{self.root.name}")
         self.root.rename(removed)
         shutil.rmtree(removed, ignore_errors=True)
-
-
-def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
-    """Return the table of sites for the chain that ``take_result`` has stored. **Raises** FlobcError."""
-    with closing(open_chain(folder / CHAIN)) as reader:
-        return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
-
-
-def verify_result(study: StartedStudy, folder: Path) -> bytes:
-    """Return the digest of a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
-    chain = get_chain_id(study.genesis)
-    try:
-        height = verify_model(folder / MODEL, chain, study.start.federation).height
-    except IncompleteError as error:  # all else holds, but a library has converted the tensors; flobc verify says so
-        height = error.height
-    with closing(open_chain(folder / CHAIN)) as reader:
-        require_chain_id(reader.genesis, chain)
-        verify_chain(reader, full=False)
-        if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
-            raise DataError("The study's chain does not have exactly its rounds.")
-        if height != (best := choose_height(reader)):
-            raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
-        return reader.require_block(height).header.model if height else study.genesis.initial_model
 
 
 def _build_plan(study: StartedStudy, name: str, environment: dict[str, str], data: str) -> Plan:

@@ -17,9 +17,10 @@ from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote, unquote
 
-from kubernetes.client import AuthenticationV1Api
+from kubernetes.client import AuthenticationV1Api, V1SelfSubjectReview
 from kubernetes.client.exceptions import ApiException
 
 from flobc.adapters.kubernetes.client import RETRY_S, SITE_RIGHTS, TIMEOUT_S, Cluster, PodForward, in_our_words
@@ -65,7 +66,8 @@ class ConfigMapInbox:
         """Return the name by which the cluster knows this client, or an empty text."""
         with in_our_words("ask for the user's name", SITE_RIGHTS), suppress(ApiException):
             api = AuthenticationV1Api(self._core.api_client)
-            return str(api.create_self_subject_review({}, _request_timeout=TIMEOUT_S).status.user_info.username)
+            review: Any = api.create_self_subject_review(V1SelfSubjectReview(), _request_timeout=TIMEOUT_S)
+            return str(review.status.user_info.username)
         return ""
 
     def add(self, queue: Queue, name: str, request: bytes) -> None:

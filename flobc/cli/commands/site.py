@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
-from flobc.cli.click_extensions import Group, argument, option
+from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
 from flobc.cli.shared_options import ADDRESS, DIR, NAME
-from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
+from flobc.cli.site_location import SiteLocation, ask_site, read_overview, read_running, site_options
 from flobc.config.value_types import NO_SIZES, choice, digest, expand_path, path, text, whole
 from flobc.errors import UsageError
+from flobc.site.audit_log import AUDIT_LOG, read_entries
 from flobc.site.dataset_sizes import is_far, measure_size
 from flobc.site.directory import (
     SECRETS,
@@ -176,3 +179,30 @@ def restore_account(location: SiteLocation, console: Console) -> None:
         overview = ask_site(client, RestoreAccount(read_running(client).name))
     spent = {name: dataset.spent for name, dataset in overview.datasets.items()}
     console.answer({"spent": spent}, "The account now has all consents on the board; see: flobc study show")
+
+
+@site.command(example="site log --study relapse --dir south")
+@option("--study", NAME, "only the entries about this study")
+@flag("--content", "also show each proposal and report in full")
+@site_options
+def log(study: str | None, content: bool, location: SiteLocation, console: Console) -> None:
+    """Show all that the site has published, and who asked it for what, and when."""
+    with location.open() as client:
+        overview = read_overview(client)
+        names = [] if study is None else [study, *(view.name for view in overview.list_studies(study))]
+        entries = [each for each in read_entries(client.read(AUDIT_LOG) or b"") if each.study in names or not names]
+    rows = [
+        (
+            f"{datetime.fromtimestamp(each.time_s, UTC):%Y-%m-%d %H:%M:%S}",
+            each.study,
+            each.event,
+            each.author,
+            each.summary,
+        )
+        for each in entries
+    ]
+    table = (("time (UTC)", "study", "event", "by", "what"), rows) if rows else None
+    console.answer({"entries": [each.model_dump() for each in entries]}, None if rows else "There is no entry.", table)
+    for entry in entries if content and not console.json else ():
+        if entry.event == "published" and entry.content:
+            print(f"\n{entry.study}, {entry.summary}:\n{json.dumps(entry.content, indent=1)}")

@@ -1,210 +1,70 @@
-"""``flobc study``: propose a study, review it, answer it, and get its model."""
+"""``flobc study``: propose a study, review it, answer it, and get its results."""
 
 from __future__ import annotations
 
-import dataclasses
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 import click
 
-from flobc.cli.click_extensions import Group, argument, bundle, flag, option
+from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.model_report import print_site_table
 from flobc.cli.output import Console, print_fields
-from flobc.cli.run_options import (
-    NOT_FOR_SYSTEMS,
-    SERVICE_PARAMETERS,
-    OwnData,
-    describe_task,
-    own_data_options,
-    parameter_options,
-)
-from flobc.cli.shared_options import DIR, NAME
+from flobc.cli.shared_options import DIR, NAME, SENTENCE
 from flobc.cli.site_location import (
     SiteLocation,
     ask_site,
+    await_site,
+    copy_results,
+    find_studies,
     find_study,
     leave_request,
+    read_outcome_proof,
     read_overview,
     read_running,
     read_study,
     site_options,
 )
+from flobc.cli.study_proposal import propose
 from flobc.cli.study_review import (
     SHORT_DIGEST,
     SHORT_DIGITS,
     Review,
+    compute_review_digest,
     describe_review,
+    describe_views,
+    show_check,
     show_code,
+    show_figures,
     show_progress,
     show_terms,
-    show_weights,
 )
-from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, text, whole
 from flobc.data.party_files import new_directory, require_new
-from flobc.data.task_uri import TaskUri, is_inside
 from flobc.errors import DataError, UsageError
+from flobc.model_export.folder import FOLDS
 from flobc.ports.sites import SiteClient
 from flobc.site.dataset_sizes import compare_with_data
-from flobc.site.overview import RESULTS, Overview, StudyView
-from flobc.site.proposal_disclosure import find_sample
-from flobc.site.proposing import Terms, build_proposal
-from flobc.site.requests import Approve, Cancel, Decline
-from flobc.site.study_folder import MODEL
-from flobc.studies.documents import explaining, validate_names, validate_text
+from flobc.site.directory import MODEL
+from flobc.site.overview import Overview, StudyView
+from flobc.site.requests import Approve, Cancel, CheckAgain, Decline, StartNow
+from flobc.studies.disclosure import describe_misfit
+from flobc.studies.documents import explaining, validate_text
 from flobc.studies.proposals import ProposedStudy
-
-_SENTENCE = text("one line of text")
-_WEEK_MS = 7 * 24 * 3_600_000
-_WAIT_S = 0.5
-_BY_MEMBERS = "the sites that consent are the members; leave it out, or choose them with --sites"
-_REFUSED = {
-    **NOT_FOR_SYSTEMS,
-    **dict.fromkeys(("--trainers", "--validators", "--admission", "--max-trainers", "--max-joins"), _BY_MEMBERS),
-    **dict.fromkeys(("--partition", "--validator-partition"), "each site has its own data; leave it out"),
-    "--sync": "only bsp counts the sites of a round; leave it out",
-    "--min-updates": "--min-sites sets it; use that",
-    "--data-dir": "--data names the examples from which the model is described; use that",
-    "--task": "the task follows the study's name; write flobc study propose NAME TASK",
-    "--attack": "services contain no attacks; leave it out, or use flobc run",
-}
-_PARAMETERS = [
-    item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name not in ("sizes", "known_to_differ")
-]
-_COMMON = ("--dir", "--release", "--dataset", "--purpose", "--label", "--schema", "--rounds", "--dp-epsilon")
-_TERMS = "the study"
-_DATASET = text("a name", metavar="DATASET")
+from flobc.studies.records import Stop
 
 
 @click.group(cls=Group)
 def study() -> None:
-    """Propose a study, review it, answer it, and get its model."""
+    """Propose a study, review it, answer it, and get its results."""
 
 
-def _read_terms(
-    name: str, sites: str | None, sizes: str | None, known_to_differ: str | None, answer_within: int, **terms: Any
-) -> Terms:
-    with explaining("The study cannot be proposed"):
-        validate_names(name)
-        validate_text("its purpose", terms["purpose"])
-    pairs = [item.partition("=") for item in sizes.split(",")] if sizes else []
-    return Terms(
-        name=name,
-        deadline_s=int(time.time()) + answer_within // 1000,
-        sites=tuple(sites.split(",")) if sites else (),
-        known_to_differ=() if known_to_differ in (None, NO_TRAINERS) else tuple(str(known_to_differ).split(",")),
-        sizes=None
-        if sizes == NO_SIZES
-        else {site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs},
-        **terms,
-    )
-
-
-_terms_options = bundle(
-    "terms",
-    _read_terms,
-    ("name", "dataset", "purpose", "sites", "min_sites", "min_validators", "sizes", "known_to_differ", "answer_within"),
-    argument("name", NAME),
-    option("--dataset", _DATASET, "the name of the sites' data set", required=True, section=_TERMS),
-    option("--purpose", _SENTENCE, "what the study is for, in a sentence for stewards", required=True, section=_TERMS),
-    option(
-        "--sites", text("names", metavar="NAMES"), "the invited sites (default: all with the data set)", section=_TERMS
-    ),
-    option("--min-sites", whole(1, 256), "fewest sites of the study, and of each round (default: 3)", section=_TERMS),
-    option("--min-validators", whole(1, 256), "fewest sites that also validate (default: 2)", section=_TERMS),
-    option(
-        "--sizes",
-        text("sizes", metavar="SIZES"),
-        "other numbers of examples than the approved ones, as SITE=N,SITE=N, or none; this needs every steward",
-        section=_TERMS,
-    ),
-    option(
-        "--known-to-differ",
-        names("sites' names"),
-        "sites whose low scores cost no trust, because their data is known to differ; this needs every steward",
-        section=_TERMS,
-    ),
-    option(
-        "--answer-within",
-        duration(1000),
-        "time for answers (default: a week)",
-        default=_WEEK_MS,
-        show_default=False,
-        section=_TERMS,
-    ),
-)
-
-
-@study.command(
-    common=(*_COMMON, "--sites", "--min-sites"),
-    refused=_REFUSED,
-    example='study propose relapse --dataset patients --label relapse --purpose "Predict a relapse" --dir north',
-)
-@_terms_options
-@argument("task", text("a task", metavar="TASK"), required=False)
-@option("--rounds", PARAMETERS["rounds"].kind, "number of rounds (default: as for flobc run)", section=_TERMS)
-@flag("--schema-is-public", "state that --schema reveals no person, so that all members may see it", section=_TERMS)
-@site_options
-@parameter_options(_PARAMETERS)
-@own_data_options
-def propose(
-    terms: Terms,
-    task: str | None,
-    rounds: int | None,
-    schema_is_public: bool,
-    location: SiteLocation,
-    given: Given,
-    own: OwnData,
-    console: Console,
-) -> None:
-    """Propose the study NAME to the sites with its data set. It starts when they have answered.
-
-    TASK is your own task, such as task.py. Without it, the study learns from a table or from images, and has no code.
-    All members read the proposal. It describes this site's data set, or --data, without what only a few persons have.
-    A TASK, and a data set with a privacy budget, are described only by a public --schema or public --data.
-    """
-    if schema_is_public and own.schema is None:
-        raise UsageError("--schema-is-public has no effect without --schema; leave it out.")
-    chosen = _name_task(task, own, terms.dataset)
-    with location.open() as client:
-        overview = read_running(client)
-        sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
-        sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
-        asked = given if rounds is None else {**given, "rounds": rounds}
-        proposal = build_proposal(overview.federation.newest, terms, chosen, asked, sample)
-        overview = ask_site(client, proposal)
-        view = find_study(overview, terms.name)
-        for title, value in show_weights(read_study(client, overview, view)):
-            console.say(f"{title}: {value}")
-    hint = (
-        f"Proposed to {', '.join(proposal.sites)}. Each steward reviews it with: flobc study approve {view.name}   "
-        f"Follow it with: flobc study show {view.name}"
-    )
-    console.answer(view.model_dump(mode="json"), view.digest.hex(), hint=hint)
-
-
-def _name_task(task: str | None, own: OwnData, dataset: str) -> str | TaskUri:
-    """Return the name of a task, or the options of one without code. **Raises** UsageError if they do not fit."""
-    if own.data is not None and not own.data.exists():
-        raise UsageError(f"There is no file or folder {own.data}; check the path.")
-    if own.partition_by:
-        raise UsageError("--partition-by has no effect, because each site has its own data; leave it out.")
-    if own.start_from or (own.model and "/" in own.model and Path(own.model).expanduser().is_dir()):
-        raise UsageError("A proposal carries no weights; name a model of the hub, or load your own in a TASK.")
-    if task is None:
-        return describe_task(own, dataset, own.model or "")
-    for name, value in dataclasses.asdict(own).items():
-        if name != "data" and value not in (None, ()):
-            raise UsageError(f"--{name.replace('_', '-')} has no effect on the task {task}; leave out one of the two.")
-    return task
+study.add_command(propose)
 
 
 @study.command(example="study show relapse --dir south")
 @argument("name", NAME, required=False)
-@flag("--code", "show all of the code and the schema, and not only what is new to this site")
+@flag("--code", "show all of the code and the schema, and what this site would report about its patients")
 @site_options
 def show(name: str | None, code: bool, location: SiteLocation, console: Console) -> None:
     """Show what the study NAME does, who has answered, and how far it is. Without NAME, list all studies."""
@@ -214,18 +74,22 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
             console.warn(f"The site {overview.name} does not run, so this may be out of date.")
         for problem in overview.problems:
             console.warn(problem)
-        if name is None or _is_waiting(overview, find_study(overview, name)):
+        views = [] if name is None else find_studies(overview, name)
+        is_waiting = any(view.waits_for == "steward" for view in views)
+        if name is None or is_waiting:
             _warn_of_sizes(location, overview, console)
         if name is None:
             _print_studies(overview, console)
             return
-        review = _read_review(client, overview, find_study(overview, name))
+        reviews = [_read_review(client, overview, view) for view in views]
+    digest = compute_review_digest(views).hex()
     if console.json:
-        console.answer(describe_review(review))
+        described = list(map(describe_review, reviews))
+        console.answer(described[0] if len(reviews) == 1 else {"digest": digest, "studies": described})
         return
-    _print_review(review, is_whole=code)
-    if _is_waiting(overview, review.view):
-        console.say(f"Consent with: flobc study approve {name} --digest {review.view.digest.hex()[:SHORT_DIGITS]}")
+    _print_reviews(reviews, is_whole=code)
+    if is_waiting:
+        console.say(f"Consent with: flobc study approve {name} --digest {digest[:SHORT_DIGITS]}")
 
 
 def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:
@@ -247,25 +111,39 @@ def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:
     return bool(files & second.proposal.files.keys()) or not (files or second.proposal.files)
 
 
-def _is_waiting(overview: Overview, view: StudyView) -> bool:
-    return overview.name in view.sites and view.sites[overview.name].state == "waiting"
-
-
-def _require_part(overview: Overview, view: StudyView, cannot: str) -> None:
-    """Check that the site takes part in a study, or still can. **Raises** UsageError with the words ``cannot``."""
-    own = view.sites.get(overview.name)
+def _select_open(overview: Overview, views: list[StudyView], cannot: str) -> list[StudyView]:
+    """Return the studies in which the site takes part, or still can. **Raises** UsageError if there is none."""
+    states = ("waiting", "consented", "running")
+    chosen = [view for view in views if (own := view.sites.get(overview.name)) and own.state in states]
+    if chosen := [view for view in chosen if view.stage != "cancelled"]:
+        return chosen
+    view = views[0]
     if view.stage == "cancelled":
         raise UsageError(f"{overview.name} {cannot} {view.name}, which was cancelled: {view.reason}.")
-    if own is None or own.state not in ("waiting", "consented", "running"):
-        raise UsageError(f"{overview.name} {cannot} {view.name} ({own or 'not invited'}).")
+    raise UsageError(f"{overview.name} {cannot} {view.name} ({view.sites.get(overview.name) or 'not invited'}).")
 
 
-def _print_review(review: Review, *, is_whole: bool) -> None:
-    print_fields((*show_terms(review), *show_progress(review)))
-    print_site_table(review.view.site_table)
-    if is_whole or review.view.stage == "proposed":
-        lines = list(show_code(review, is_whole=is_whole))
+def _print_reviews(reviews: list[Review], *, is_whole: bool) -> None:
+    """Print a study. Of each further study of a series, print what differs from the first."""
+    first = reviews[0]
+    for review in reviews:
+        fields, lines = _show_review(review, is_whole=is_whole)
+        if review is not first:
+            known_fields, known_lines = _show_review(first, is_whole=is_whole)
+            fields = [each for each in fields if each not in known_fields]
+            lines = [] if lines == known_lines else lines
+            print()
+        print_fields(fields)
+        print_site_table(review.view.site_table)
         print(*([""] if lines and lines[0] else []), *lines, sep="\n", end="\n" if lines else "")
+
+
+def _show_review(review: Review, *, is_whole: bool) -> tuple[list[tuple[str, str]], list[str]]:
+    fields = [*show_terms(review), *show_check(review.view), *show_progress(review)]
+    lines = list(show_code(review, is_whole=is_whole)) if is_whole or review.view.stage == "proposed" else []
+    if is_whole and review.view.check and review.view.check.figures:
+        fields += ((f"would report {title}", value) for title, value in show_figures(review.view.check.figures))
+    return fields, lines
 
 
 def _print_studies(overview: Overview, console: Console) -> None:
@@ -274,7 +152,9 @@ def _print_studies(overview: Overview, console: Console) -> None:
         spent = "used without differential privacy" if dataset.spent is None else f"epsilon {dataset.spent:.3g} spent"
         budget = "no budget" if dataset.budget is None else f"budget {dataset.budget:g}"
         consent = "standing consent" if dataset.has_standing_consent else "a steward decides"
-        fields.append((f"data set {name}", f"{spent}; {budget}; {consent}"))
+        fields.append(
+            (f"data set {name}", f"{spent}; {budget}; {consent}; hides fewer than {dataset.min_patients} patients")
+        )
     if overview.obstacle is not None:
         fields.append(("no consent now", overview.obstacle))
     fields += ((f"study {other.name}", f"not shown, because {other}") for other in overview.other_versions)
@@ -289,32 +169,79 @@ def _print_studies(overview: Overview, console: Console) -> None:
     console.answer(data, fields, (("study", "proposer", "data set", "stage", "this site"), rows) if rows else None)
 
 
+@study.command(example="study check relapse --dir south")
+@argument("name", NAME)
+@site_options
+def check(name: str, location: SiteLocation, console: Console) -> None:
+    """Try the waiting study NAME on this site's data again, as after you have mended it. Nothing is published."""
+    with location.open() as client:
+        overview = read_running(client)
+        view = _select_open(overview, find_studies(overview, name), "cannot check")[0]
+        if (
+            view.waits_for is None
+            or not (view.check or view.is_checking)
+            or read_study(client, overview, view).has_foreign_code
+        ):
+            raise UsageError(f"The site checks only a study that waits, and code only with: flobc study approve {name}")
+        ask_site(client, CheckAgain(view.digest))
+        view = find_study(_await_checks(client, view.name, console), view.name)
+    console.answer(view.model_dump(mode="json"), tuple(show_check(view)))
+    _require_fit([view])
+
+
+def _await_checks(client: SiteClient, name: str, console: Console) -> Overview:
+    def describe_wait(overview: Overview) -> str:
+        is_checking = any(view.is_checking for view in find_studies(overview, name))
+        return " ".join((f"{overview.name} tries {name} on its data.", *overview.problems)) if is_checking else ""
+
+    return await_site(client, describe_wait, console.say)
+
+
+def _require_fit(views: list[StudyView]) -> None:
+    for view in views:
+        if view.check and (error := view.check.error):
+            raise DataError(
+                f"{view.name} does not fit this site ({error.topic}). {error.sentence} Mend this and approve the "
+                f"study, or run: flobc study decline {view.series or view.name}"
+            )
+
+
 @study.command(example="study approve relapse --dir south")
 @argument("name", NAME)
 @option("--digest", SHORT_DIGEST, "the digest of the study that you have reviewed; without it, review it now")
 @site_options
 def approve(name: str, digest: str | None, location: SiteLocation, console: Console) -> None:
-    """Consent to the study NAME for this site. The consent holds only for exactly this code and these settings."""
+    """Approve the study NAME, with exactly this code and these settings. The site consents if its data fits."""
     with location.open() as client:
-        overview = read_running(client)
-        view = find_study(overview, name)
-        _require_part(overview, view, "cannot consent to")
+        read_running(client)
+        overview = _await_checks(client, name, console)
+        views = find_studies(overview, name)
+        chosen = _select_open(overview, views, "cannot consent to")
         _warn_of_sizes(location, overview, console)
         if digest is None:
-            _confirm(_read_review(client, overview, view), console)
-        elif not view.digest.hex().startswith(digest):
+            _confirm(name, [_read_review(client, overview, view) for view in chosen], console)
+        elif not compute_review_digest(views).hex().startswith(digest):
             raise UsageError(f"The study {name} now has another digest; review it with: flobc study show {name}")
-        view = find_study(ask_site(client, Approve(view.digest)), name)
-    console.answer(view.model_dump(mode="json"), f"{overview.name} consents to {name}.")
+        for view in chosen:
+            ask_site(client, Approve(view.digest))
+        views = [
+            view
+            for view in _await_checks(client, name, console).studies
+            if view.digest in {each.digest for each in chosen}
+        ]
+    _require_fit(views)
+    for sentence in dict.fromkeys(item.sentence for view in views if view.check for item in view.check.findings):
+        console.warn(sentence)
+    when = ", to each study in its turn" if len(views) > 1 else " once it is free" if views[0].waits_for else ""
+    console.answer(describe_views(views), f"{overview.name} consents to {name}{when}.")
 
 
-def _confirm(review: Review, console: Console) -> None:
-    name = review.view.name
+def _confirm(name: str, reviews: list[Review], console: Console) -> None:
     if console.json or not sys.stdin.isatty():
         raise UsageError(f"Without a terminal, review the study with flobc study show {name}, and give its --digest.")
-    _print_review(review, is_whole=False)
+    _print_reviews(reviews, is_whole=False)
     try:
-        answer = input(f"\nConsent to {name} for {review.overview.name}? Type yes or no: ")
+        answer = input(f"\nConsent to {name} for {reviews[0].overview.name}? Type yes or no: ")
     except EOFError:
         answer = ""
     if answer.strip().lower() != "yes":
@@ -323,64 +250,145 @@ def _confirm(review: Review, console: Console) -> None:
 
 @study.command(example='study decline relapse --reason "Our patients did not agree to this" --dir south')
 @argument("name", NAME)
-@option("--reason", _SENTENCE, "a sentence that all members see", required=True)
+@option("--reason", SENTENCE, "a sentence that all members see (default: one word about a failed check)")
 @site_options
-def decline(name: str, reason: str, location: SiteLocation, console: Console) -> None:
+def decline(name: str, reason: str | None, location: SiteLocation, console: Console) -> None:
     """Decline the study NAME, or withdraw from it. Updates that the site has published stay in the model.
 
     This also revokes the approval of the study's code, even after the study has ended.
     """
-    with explaining("The site cannot decline"):
-        validate_text("the reason", reason)
     with location.open() as client:
         overview = read_overview(client)
-        view = find_study(overview, name)
-        if not view.is_reviewed:  # otherwise there is at least the approval of its code to revoke
-            _require_part(overview, view, "cannot decline")
+        views = find_studies(overview, name)
+        is_reviewed = any(view.is_reviewed for view in views)
+        if not is_reviewed:  # otherwise there is at least the approval of its code to revoke
+            views = _select_open(overview, views, "cannot decline")
+        requests = [Decline(view.digest, _choose_reason(reason, views)) for view in views]
         if not overview.is_running(int(time.time())):
-            leave_request(client, Decline(view.digest, reason))
+            for request in requests:
+                leave_request(client, request)
             console.answer(
                 {"name": name, "is_queued": True}, "The site does not run. It declines first when it starts."
             )
             return
-        revoked = " Its steward's approval is revoked." if view.is_reviewed else ""
-        view = find_study(ask_site(client, Decline(view.digest, reason)), name)
-    console.answer(view.model_dump(mode="json"), f"{overview.name} takes no further part in {name}.{revoked}")
+        for request in reversed(requests):  # the end of one study of a series would let the next one begin
+            overview = ask_site(client, request)
+    revoked = " Its steward's approval is revoked." if is_reviewed else ""
+    console.answer(
+        describe_views(find_studies(overview, name)), f"{overview.name} takes no further part in {name}.{revoked}"
+    )
+
+
+def _choose_reason(given: str | None, views: list[StudyView]) -> str:
+    findings = [item for view in views if view.check for item in view.check.findings if item.level != "note"]
+    if given is None and not findings:
+        raise UsageError("The other members need to know why the site declines; give a --reason.")
+    with explaining("The site cannot decline"):
+        validate_text("the reason", given or "")
+    return given or describe_misfit(findings[-1])
+
+
+@study.command(example="study start relapse --dir north")
+@argument("name", NAME)
+@site_options
+def start(name: str, location: SiteLocation, console: Console) -> None:
+    """Start this site's proposal NAME now. Sites that have not consented yet are left out."""
+    with location.open() as client:
+        views = find_studies(read_running(client), name)
+        view = next((view for view in views if view.stage == "proposed"), views[0])
+        view = find_study(ask_site(client, StartNow(view.digest)), view.name)
+    absent = [site for site, answer in view.sites.items() if answer.state not in ("consented", "running", "finished")]
+    without = f", without {', '.join(absent)}" if absent else ""
+    console.answer(view.model_dump(mode="json"), f"The study {view.name} has started{without}.")
 
 
 @study.command(example='study cancel relapse --reason "The label is wrong" --dir north')
 @argument("name", NAME)
-@option("--reason", _SENTENCE, "a sentence that all members see", required=True)
+@option("--reason", SENTENCE, "a sentence that all members see", required=True)
 @site_options
 def cancel(name: str, reason: str, location: SiteLocation, console: Console) -> None:
     """Take back this site's proposal NAME before the study starts. The name can then be used again."""
+    _end_study(name, Cancel, reason, location, console)
+
+
+@study.command(example='study stop relapse --reason "The learning rate is too high" --dir north')
+@argument("name", NAME)
+@option("--reason", SENTENCE, "a sentence that all members see", required=True)
+@site_options
+def stop(name: str, reason: str, location: SiteLocation, console: Console) -> None:
+    """End this site's running study NAME at all sites, without a model. Unused privacy returns to the budgets."""
+    _end_study(name, Stop, reason, location, console)
+
+
+def _end_study(name: str, kind: type[Cancel | Stop], reason: str, location: SiteLocation, console: Console) -> None:
     with location.open() as client:
-        view = find_study(ask_site(client, Cancel(find_study(read_running(client), name).digest, reason)), name)
-    console.answer(view.model_dump(mode="json"), f"The study {name} is cancelled.")
+        overview = read_running(client)
+        views = find_studies(overview, name)
+        for view in reversed([view for view in views if not view.reported] or views):
+            overview = ask_site(client, kind(view.digest, reason))
+    views = find_studies(overview, name)
+    console.answer(describe_views(views), "\n".join(f"The study {view.name} is {view.stage}." for view in views))
 
 
 @study.command(example="study export relapse --out relapse --wait --dir south")
 @argument("name", NAME)
-@option("--out", DIR, "the new folder for the model and the chain", required=True)
-@flag("--wait", "wait until the study has finished")
+@option("--out", DIR, "the new folder", required=True)
+@flag("--wait", "wait until every site that takes part has reported")
 @site_options
 def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Console) -> None:
-    """Copy the model of the finished study NAME, with its proof, and the study's chain."""
+    """Write the results of the study NAME: a page, its tables, the sites' signed reports, the model and the chain."""
+    from flobc.report.results_page import PAGE, summarise_results  # noqa: PLC0415 - other commands need no statistics
+    from flobc.site.study_export import write_page, write_study_export  # noqa: PLC0415
+    from flobc.site.study_results import build_results, build_series_results  # noqa: PLC0415
+
     require_new(out)
     with location.open() as client:
-        overview = read_overview(client)
-        while not (view := find_study(overview, name)).files:
-            _require_part(overview, view, "has no model of")
-            if not wait:
-                raise UsageError(f"The study {name} is {view.describe_stage()}; wait for its end with --wait.")
-            time.sleep(_WAIT_S)
-            overview = read_running(client)
-        with new_directory(out) as folder:
-            for file in view.files:
-                if not is_inside(file):
-                    raise DataError(f"The site names the file {file!r}, which lies outside the study's results.")
-                (folder / file).parent.mkdir(parents=True, exist_ok=True)
-                client.copy(f"{RESULTS}/{name}/{file}", folder / file)
+        overview = await_site(client, lambda seen: _describe_wait(seen, name) if wait else "", console.say)
+        views = find_studies(overview, name)
+        _require_results(overview, views)
+        is_series = views[0].name != name
+        with new_directory(out) as root:
+            deliveries = []
+            for view in sorted(views, key=lambda view: view.name):
+                if (proof := read_outcome_proof(client, view)) is not None:
+                    folder = root / FOLDS / view.name if is_series else root
+                    copy_results(client, view, folder)
+                    deliveries.append(write_study_export(proof, folder))
+            results = build_series_results(deliveries) if is_series else build_results(deliveries[0])
+            if is_series:
+                write_page(results, root)
+    for view in views:
+        if view.awaited:
+            console.warn(f"The results of {view.name} lack {', '.join(view.awaited)}; export them again later.")
     identifier = overview.federation.id.hex()
-    hint = f"Anyone can check it with: flobc verify {out / MODEL} --federation {identifier}"
-    console.answer({"out": str(out), "model": str(out / MODEL), "federation": identifier}, str(out / MODEL), hint=hint)
+    model = str(out / MODEL) if (out / MODEL).exists() else None
+    summary = summarise_results(results)
+    console.answer(
+        {"out": str(out), "page": str(out / PAGE), "model": model, "federation": identifier, "summary": summary},
+        (*summary, ("page", out / PAGE), *([("model", model)] if model else [])),
+        hint=f"Anyone can check it with: flobc verify {out} --federation {identifier}",
+    )
+
+
+def _describe_wait(overview: Overview, name: str) -> str:
+    for view in find_studies(overview, name):
+        if view.stage == "proposed":
+            waiting = [site for site, answer in view.sites.items() if answer.state == "waiting"]
+            return f"{view.name} waits for {', '.join(waiting) or 'its start'}."
+        if view.awaited and view.stage != "stopped":
+            return (
+                f"{view.name} waits for the report of {', '.join(view.awaited)}."
+                if view.reported
+                else f"{view.name} runs."
+            )
+    return ""
+
+
+def _require_results(overview: Overview, views: list[StudyView]) -> None:
+    view = views[0]
+    if any(each.reported and overview.name not in each.awaited for each in views):
+        return
+    if view.stage in ("proposed", "running"):
+        raise UsageError(f"The study {view.name} is {view.describe_stage()}; wait for its end with --wait.")
+    reasons = view.reason or "; ".join(f"{site} {answer}" for site, answer in view.sites.items())
+    raise UsageError(f"The study {view.name} has no results ({view.stage}: {reasons}).")

@@ -34,7 +34,7 @@ from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
 from flobc.errors import UsageError, VerificationError
 from flobc.host.process_memory import keep_freed_memory
-from flobc.model_export.folder import is_model_folder
+from flobc.model_export.folder import is_model_folder, is_study_folder
 
 if TYPE_CHECKING:
     from flobc.studies.proof import StartedStudy
@@ -57,10 +57,10 @@ def verify(
     federation: bytes | None,
     console: Console,
 ) -> None:
-    """Verify a chain from its genesis to its head, or an exported model.
+    """Verify a chain from its genesis to its head, an exported model, or a study's results.
 
-    PATH is a run, a system, an exported chain, an archive, a model's folder, or ledgers as HOST:PORT,HOST:PORT
-    (default: the newest run). Several parts of one chain are verified as one.
+    PATH is a run, a system, an exported chain, an archive, the folder of a model or of a study, or ledgers as
+    HOST:PORT,HOST:PORT (default: the newest run). Several parts of one chain are verified as one.
     """
     locations = [location, *(dataclasses.replace(location, given=given) for given in more)]
     tls = next((each for each in locations if each.addresses), location).read_tls()
@@ -68,6 +68,11 @@ def verify(
         if more or full or key_file or secrets:
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
         _verify_folder(folders[0], chain_id, federation, console)
+        return
+    if folders := [each.path for each in locations if each.path is not None and is_study_folder(each.path)]:
+        if more or full or key_file or secrets:
+            raise UsageError("A study's folder has no updates; verify it alone, without --full, --key and --secrets.")
+        _verify_study_folder(folders[0], chain_id, federation, console)
         return
     reader, segments = open_segments([each.text for each in locations], lambda: tls, key_file, secrets)
     with _answering_failure(console):
@@ -150,6 +155,22 @@ def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | Non
     console.answer({**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)))
     if not console.json:
         print_site_table(report.site_table)
+
+
+def _verify_study_folder(folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console) -> None:
+    from flobc.cli.export_report import describe_export, show_export  # noqa: PLC0415
+    from flobc.site.study_export import verify_export  # noqa: PLC0415
+
+    with _answering_failure(console):
+        report = verify_export(folder, federation)
+        for delivery in report.deliveries:
+            require_chain_id(delivery.outcome.study.genesis, chain_id)
+    warnings = list(report.unchecked)
+    if chain_id is None and federation is None:
+        warnings.append(_ask_for_id("federation", "--federation"))
+    for warning in warnings:
+        console.warn(warning)
+    console.answer({**describe_export(report), "warnings": warnings}, tuple(show_export(report)))
 
 
 @contextmanager

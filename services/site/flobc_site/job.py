@@ -18,8 +18,6 @@ from functools import cached_property
 from pathlib import Path
 
 import numpy as np
-from flobc.results.figures import SiteFigures
-from flobc.results.measuring import Alone, describe_site, measure_site
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FileModels
@@ -31,6 +29,8 @@ from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.encoding import decode
+from flobc.results.figures import SiteFigures
+from flobc.results.measuring import Alone, describe_site, measure_site
 from flobc.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
 from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.proposals import SCHEMA, find_options
@@ -184,14 +184,14 @@ class Job:
             result = self.task.train(first, batch, settings, 0)
         if not np.isfinite(result.vector).all():
             raise DataError("One training step gives weights that are not finite; check the data for missing values.")
-        return result.num_examples
+        return result.examples
 
     def _count_validated(self, first: Vector) -> int:
         part = VALIDATION if self.plan.has_validation else TRAIN
         task = self._open_task(part)
         splits = self._load(task, part)
         if has_capability(task, PartitionedTask):
-            return task.evaluate(first, splits.validation).num_examples
+            return task.evaluate(first, splits.validation).examples
         return _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
 
     def _open_task(self, part: str) -> Task:

@@ -34,6 +34,7 @@ from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE
 from flobc.runtime.service_logs import set_up_logging
 from flobc.site.audit_log import AUDIT_LOG, AuditLog
+from flobc.site.delivered_files import read_result_table
 from flobc.site.directory import RESULTS, SiteDirectory
 from flobc.site.overview import (
     OUTCOMES,
@@ -56,7 +57,6 @@ from flobc.site.requests import (
     decode_request,
     describe_author,
 )
-from flobc.site.study_folder import read_result_table
 from flobc.studies.board import Board, apply_record, build_board, build_start, conclude_proposal
 from flobc.studies.checks import Measurement
 from flobc.studies.consent import (
@@ -470,7 +470,7 @@ class SiteService:
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
         for name, dataset in self._policy.datasets.items():
             if dataset.approve and (study := find_pause(self._state, name)):
-                yield f"{name} has no standing consent until a steward approves a study, because {study} did not fit it."
+                yield f"{study} did not fit {name}, so it has no standing consent until a steward approves a study."
         for item in self._state.participations:
             if self._has_other_data(site, item):
                 yield (

@@ -39,14 +39,14 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS
-from flobc.preparation.data_shards import find_source
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
+from flobc.site.delivered_files import CHAIN
 from flobc.site.directory import MODEL
 from flobc.site.job_folder import MODELS
-from flobc.site.study_folder import CHAIN, MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
+from flobc.site.study_folder import MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.checks import MAX_SENTENCE, Measurement
 from flobc.studies.documents import decode_document

@@ -1,0 +1,49 @@
+"""Tell an auditor what a study's folder proves, and what it does not."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from flobc.cli.model_report import describe_study, show_study
+from flobc.site.study_export import ExportReport
+from flobc.site.study_results import Delivery, describe_absence
+
+
+def describe_export(report: ExportReport) -> dict[str, Any]:
+    """Return the report as JSON data."""
+    return {"verified": True, "studies": list(map(_describe_delivery, report.deliveries))}
+
+
+def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
+    outcome = delivery.outcome
+    return {
+        **describe_study(outcome.study),
+        "model": delivery.model and delivery.model.hex(),
+        "has_chain": delivery.has_chain,
+        "signers": sorted(outcome.reports),
+        "without_report": _list_absences(delivery),
+        "ignored": list(map(str, outcome.ignored)),
+    }
+
+
+def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
+    """Yield the report as names and values for people."""
+    yield "verified", "yes"
+    for delivery in report.deliveries:
+        outcome = delivery.outcome
+        yield from show_study(outcome.study)
+        if delivery.model is not None:
+            proof = "the best one of the verified chain" if delivery.has_chain else "the folder has no chain of it"
+            yield "model", f"{delivery.model.hex()[:12]}; {proof}"
+        yield "reports signed by", ", ".join(sorted(outcome.reports)) or "nobody"
+        yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())
+        yield from (("ignored", str(item)) for item in outcome.ignored)
+    yield "page and tables", "not fully checked" if report.unchecked else "follow from these reports"
+    yield "not proved", "that a site's figures are true, and which code, data and noise it really used"
+
+
+def _list_absences(delivery: Delivery) -> dict[str, str]:
+    outcome = delivery.outcome
+    sites = outcome.study.proposed.proposal.sites
+    return {name: describe_absence(outcome, name) for name in sites if name not in outcome.reports}

@@ -1,0 +1,302 @@
+"""``flobc study propose``."""
+
+from __future__ import annotations
+
+import dataclasses
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+from flobc.cli.click_extensions import argument, bundle, command, flag, option
+from flobc.cli.output import Console, print_fields, show_text
+from flobc.cli.run_options import (
+    NOT_FOR_SYSTEMS,
+    SERVICE_PARAMETERS,
+    OwnData,
+    describe_task,
+    own_data_options,
+    parameter_options,
+)
+from flobc.cli.shared_options import NAME, SENTENCE
+from flobc.cli.site_location import (
+    SiteLocation,
+    ask_site,
+    copy_results,
+    find_study,
+    read_running,
+    read_study,
+    site_options,
+)
+from flobc.cli.study_review import (
+    compute_review_digest,
+    describe_views,
+    list_sources,
+    show_design,
+    show_figures,
+    show_weights,
+)
+from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, text, whole
+from flobc.data.task_uri import TaskUri
+from flobc.errors import UsageError
+from flobc.model_export.folder import is_study_folder
+from flobc.ports.sites import SiteClient
+from flobc.site.audit_log import describe_proposal
+from flobc.site.directory import MODEL
+from flobc.site.earlier_model import Origin, load_origin
+from flobc.site.overview import Overview
+from flobc.site.proposal_disclosure import Sample, find_sample
+from flobc.site.proposing import Terms, build_proposal, build_series, preview_figures
+from flobc.studies.board import MAX_OPEN_PROPOSALS
+from flobc.studies.documents import explaining, validate_names, validate_text
+from flobc.studies.records import Proposal
+
+_WEEK_MS = 7 * 24 * 3_600_000
+_BY_MEMBERS = "the sites that consent are the members; leave it out, or choose them with --sites"
+_REFUSED = {
+    **NOT_FOR_SYSTEMS,
+    **dict.fromkeys(("--trainers", "--validators", "--admission", "--max-trainers", "--max-joins"), _BY_MEMBERS),
+    **dict.fromkeys(("--partition", "--validator-partition"), "each site has its own data; leave it out"),
+    "--sync": "only bsp counts the sites of a round; leave it out",
+    "--min-updates": "--min-sites sets it; use that",
+    "--data-dir": "--data names the examples from which the model is described; use that",
+    "--task": "the task follows the study's name; write flobc study propose NAME TASK",
+    "--attack": "services contain no attacks; leave it out, or use flobc run",
+}
+_PARAMETERS = [
+    item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name not in ("sizes", "known_to_differ")
+]
+_COMMON = ("--dir", "--release", "--dataset", "--purpose", "--label", "--schema", "--rounds", "--dp-epsilon")
+_TERMS = "the study"
+_DATASET = text("a name", metavar="DATASET")
+
+
+def _read_terms(
+    name: str,
+    sites: str | None,
+    sizes: str | None,
+    known_to_differ: str | None,
+    hold_out: str | None,
+    answer_within: int,
+    **terms: Any,
+) -> Terms:
+    with explaining("The study cannot be proposed"):
+        validate_names(name)
+        validate_text("its purpose", terms["purpose"])
+    pairs = [item.partition("=") for item in sizes.split(",")] if sizes else []
+    return Terms(
+        name=name,
+        deadline_s=int(time.time()) + answer_within // 1000,
+        sites=tuple(sites.split(",")) if sites else (),
+        known_to_differ=() if known_to_differ in (None, NO_TRAINERS) else tuple(str(known_to_differ).split(",")),
+        held_out=tuple(sorted(set(hold_out.split(",")))) if hold_out else (),
+        sizes=None
+        if sizes == NO_SIZES
+        else {site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs},
+        **terms,
+    )
+
+
+_terms_options = bundle(
+    "terms",
+    _read_terms,
+    (
+        *("name", "dataset", "purpose", "sites", "hold_out", "min_sites", "min_validators", "sizes", "known_to_differ"),
+        *("compare_alone", "keep_updates", "answer_within"),
+    ),
+    argument("name", NAME),
+    option("--dataset", _DATASET, "the name of the sites' data set", required=True, section=_TERMS),
+    option("--purpose", SENTENCE, "what the study is for, in a sentence for stewards", required=True, section=_TERMS),
+    option(
+        "--sites", text("names", metavar="NAMES"), "the invited sites (default: all with the data set)", section=_TERMS
+    ),
+    option(
+        "--hold-out",
+        text("names", metavar="NAMES"),
+        "sites that do not train, and only measure the model",
+        section=_TERMS,
+    ),
+    option(
+        "--min-sites",
+        whole(1, 256),
+        "fewest sites of the study, and of each step (default: 3; without training: 1)",
+        section=_TERMS,
+    ),
+    option("--min-validators", whole(1, 256), "fewest sites that also validate (default: 2)", section=_TERMS),
+    option(
+        "--sizes",
+        text("sizes", metavar="SIZES"),
+        "other numbers of examples than the approved ones, as SITE=N,SITE=N, or none; this needs every steward",
+        section=_TERMS,
+    ),
+    option(
+        "--known-to-differ",
+        names("sites' names"),
+        "sites whose low scores cost no trust, because their data is known to differ; this needs every steward",
+        section=_TERMS,
+    ),
+    flag("--compare-alone", "let each site also train alone (default: only for a small model)", section=_TERMS),
+    flag("--keep-updates", "let validators keep the updates for an auditor; this needs every steward", section=_TERMS),
+    option(
+        "--answer-within",
+        duration(1000),
+        "time for answers (default: a week)",
+        default=_WEEK_MS,
+        show_default=False,
+        section=_TERMS,
+    ),
+)
+
+
+@command(
+    common=(*_COMMON, "--sites", "--hold-out", "--leave-one-site-out", "--start-from", "--where", "--dry-run"),
+    refused=_REFUSED,
+    example='study propose relapse --dataset patients --label relapse --purpose "Predict a relapse" --dir north',
+)
+@_terms_options
+@argument("task", text("a task", metavar="TASK"), required=False)
+@option(
+    "--rounds",
+    whole(0, 2**32 - 1),
+    "number of rounds; 0: only describe and measure (default: as for flobc run)",
+    section=_TERMS,
+)
+@flag("--leave-one-site-out", "propose one study for each site, in which it is held out", section=_TERMS)
+@flag("--dry-run", "show what would be published, and publish nothing", section=_TERMS)
+@flag("--schema-is-public", "state that --schema reveals no person, so that all members may see it", section=_TERMS)
+@site_options
+@parameter_options(_PARAMETERS)
+@own_data_options
+def propose(
+    terms: Terms,
+    task: str | None,
+    rounds: int | None,
+    leave_one_site_out: bool,
+    dry_run: bool,
+    schema_is_public: bool,
+    location: SiteLocation,
+    given: Given,
+    own: OwnData,
+    console: Console,
+) -> None:
+    """Propose the study NAME to the sites with its data set. It starts when they have answered.
+
+    TASK is your own task, such as task.py. Without it, the study learns from a table or from images, and has no code.
+    All members read the proposal. It describes this site's data set, or --data, without what only a few persons have.
+    A TASK, and a data set with a privacy budget, are described only by a public --schema or public --data.
+
+    With --rounds 0, the sites only describe their patients. With --start-from STUDY too, they validate its model.
+    """
+    if schema_is_public and own.schema is None and own.start_from is None:
+        raise UsageError("--schema-is-public has no effect without --schema; leave it out.")
+    terms = dataclasses.replace(terms, is_training=rounds != 0)
+    _validate_design(terms, given, is_series=leave_one_site_out)
+    chosen = _name_task(task, own, terms.dataset)
+    with location.open() as client:
+        overview = read_running(client)
+        sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
+        sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
+        origin = None if own.start_from is None else _find_origin(client, overview, own.start_from)
+        asked = (
+            overview.federation.newest,
+            terms,
+            chosen,
+            {**given, "rounds": rounds} if rounds else given,
+            sample,
+            origin,
+        )
+        proposals = build_series(*asked) if leave_one_site_out else [build_proposal(*asked)]
+        _require_room(overview, terms.name, proposals)
+        if dry_run:
+            _print_dry_run(overview, proposals, sample, console)
+            return
+        for proposal in proposals:
+            overview = ask_site(client, proposal)
+        views = [find_study(overview, proposal.name) for proposal in proposals]
+        for title, value in show_weights(read_study(client, overview, views[0])) if len(views) == 1 else ():
+            console.say(f"{title}: {value}")
+    hint = (
+        f"Proposed to {', '.join(proposals[0].sites)}. Each steward reviews it with: flobc study approve {terms.name}"
+        f"   Follow it with: flobc study show {terms.name}"
+    )
+    console.answer(describe_views(views), compute_review_digest(views).hex(), hint=hint)
+
+
+def _validate_design(terms: Terms, given: Given, *, is_series: bool) -> None:
+    if is_series and terms.held_out:
+        raise UsageError("--leave-one-site-out holds out each site in turn; leave out --hold-out.")
+    of_training = {
+        "--leave-one-site-out": is_series,
+        "--hold-out": terms.held_out,
+        "--min-validators": terms.min_validators,
+        "--sizes": terms.sizes,
+        "--known-to-differ": terms.known_to_differ,
+        "--compare-alone": terms.compare_alone,
+        "--keep-updates": terms.keep_updates,
+        **{PARAMETERS[name].flag: True for name in given if name != "seed"},
+    }
+    for name, is_given in of_training.items():
+        if is_given and not terms.is_training:
+            raise UsageError(f"{name} has no effect, because nothing is trained with --rounds 0; leave one out.")
+
+
+def _require_room(overview: Overview, name: str, proposals: list[Proposal]) -> None:
+    """Check now what the board would refuse, so that no half of a series is published. **Raises** UsageError."""
+    for taken in dict.fromkeys((name, *(proposal.name for proposal in proposals))):
+        if any(view.stage != "cancelled" for view in overview.list_studies(taken)):
+            raise UsageError(f"There is already a study {taken}; choose another name.")
+    waiting = sum(view.stage == "proposed" and view.proposer == overview.name for view in overview.studies)
+    if waiting + len(proposals) > MAX_OPEN_PROPOSALS:
+        raise UsageError(f"{overview.name} would have more than {MAX_OPEN_PROPOSALS} open proposals; cancel some.")
+
+
+def _find_origin(client: SiteClient, overview: Overview, given: Path) -> Origin:
+    """Return the model in a folder, or else that of the study with this name. **Raises** FlobcError."""
+    if given.exists():
+        return load_origin(given / MODEL if is_study_folder(given) else given, overview.federation.id)
+    view = find_study(overview, given.name)
+    if not view.files:
+        raise UsageError(f"{overview.name} has no model of {view.name}; propose this at a site that has finished it.")
+    with tempfile.TemporaryDirectory() as folder:
+        copy_results(client, view, Path(folder))
+        return load_origin(Path(folder, MODEL), overview.federation.id)
+
+
+def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample, console: Console) -> None:
+    proposal = proposals[0]
+    content = describe_proposal(proposal)
+    figures = preview_figures(proposal, sample) if overview.name in proposal.sites else None
+    hint = "Nothing was published. Without --dry-run, all members and Kafka's operator can read the proposal."
+    data = {"names": [each.name for each in proposals], "sites": proposal.sites, **content}
+    fields = [
+        ("study", ", ".join(data["names"])),
+        ("purpose", proposal.purpose),
+        ("invites", ", ".join(proposal.sites)),
+    ]
+    console.answer({**data, "figures": figures and figures.model_dump(mode="json")}, (*fields, *show_design(proposal)))
+    if not console.json:
+        for name, source in list_sources(proposal).items():
+            print(f"\n{name}:", *(f"  {show_text(line.expandtabs())}" for line in source.splitlines()), sep="\n")
+        if figures is not None:
+            print(f"\nIf {overview.name} consents, its report says about its patients:")
+            print_fields(tuple(show_figures(figures)))
+    console.say(hint)
+
+
+def _name_task(task: str | None, own: OwnData, dataset: str) -> str | TaskUri:
+    """Return the name of a task, or the options of one without code. **Raises** UsageError if they do not fit."""
+    if own.data is not None and not own.data.exists():
+        raise UsageError(f"There is no file or folder {own.data}; check the path.")
+    if own.partition_by:
+        raise UsageError("--partition-by has no effect, because each site has its own data; leave it out.")
+    if own.model and "/" in own.model and Path(own.model).expanduser().is_dir():
+        raise UsageError("A proposal carries no pretrained model; name one of the hub, or load your own in a TASK.")
+    if own.start_from and own.schema:
+        raise UsageError("The earlier model decides --schema; leave it out.")
+    if task is None:
+        return describe_task(own, dataset, own.model or "")
+    for name, value in dataclasses.asdict(own).items():
+        if name not in ("data", "start_from") and value not in (None, ()):
+            raise UsageError(f"--{name.replace('_', '-')} has no effect on the task {task}; leave out one of the two.")
+    return task

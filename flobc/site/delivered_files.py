@@ -1,0 +1,42 @@
+"""The model and the chain that a finished study leaves, at a site and in an export."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+from flobc.analysis.delivered_model import choose_height
+from flobc.analysis.site_table import SiteTable, read_site_table
+from flobc.chain.readers import open_chain
+from flobc.chain.verification import require_chain_id, verify_chain
+from flobc.errors import DataError, IncompleteError
+from flobc.model_export.proof import verify_model
+from flobc.protocol.genesis import get_chain_id
+from flobc.site.directory import MODEL
+from flobc.studies.chain_study import build_annotations
+from flobc.studies.proof import StartedStudy
+
+CHAIN = "chain.flobc.zip"
+
+
+def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
+    """Return the table of sites for the chain in a verified folder. **Raises** FlobcError."""
+    with closing(open_chain(folder / CHAIN)) as reader:
+        return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
+
+
+def verify_result(study: StartedStudy, folder: Path) -> bytes:
+    """Return the digest of a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
+    chain = get_chain_id(study.genesis)
+    try:
+        height = verify_model(folder / MODEL, chain, study.start.federation).height
+    except IncompleteError as error:  # all else holds, but a library has converted the tensors; flobc verify says so
+        height = error.height
+    with closing(open_chain(folder / CHAIN)) as reader:
+        require_chain_id(reader.genesis, chain)
+        verify_chain(reader, full=False)
+        if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
+            raise DataError("The study's chain does not have exactly its rounds.")
+        if height != (best := choose_height(reader)):
+            raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
+        return reader.require_block(height).header.model if height else study.genesis.initial_model

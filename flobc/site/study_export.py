@@ -1,0 +1,144 @@
+"""Write and verify the folder of a study's results (STUDY-21).
+
+::
+
+    results.html, tables/     computed from the rest       study.json          proposal, consents and start
+    reports/SITE.json         signed by that site          model/              the model, with its own proof
+    statuses/SITE.json        signed by that site          chain.flobc.zip     the blocks and their log
+    stop/SITE.json            signed by the proposer       ignored.json        unsigned: reports without effect
+
+The folder of a series has its own page, and such a folder for each of its studies in ``studies``.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.readers.base import STUDY
+from flobc.errors import DataError, LocalProtocolError, UsageError, VerificationError
+from flobc.model_export.folder import FOLDS, REPORTS
+from flobc.protocol.encoding import encode
+from flobc.report.results_page import check_results, render_results
+from flobc.results.results import Results
+from flobc.site.audit_log import describe_body
+from flobc.site.delivered_files import CHAIN, verify_result
+from flobc.site.directory import MODEL
+from flobc.site.study_results import Delivery, build_results, build_series_results, read_delivery
+from flobc.studies.documents import decode_document, encode_document, require
+from flobc.studies.proof import StartedStudy, StudyProof, read_proof
+from flobc.studies.records import BoardRecord, Report, Status, Stop, decode_body, format_figures
+from flobc.studies.reports import IgnoredReport, OutcomeProof, read_outcome
+
+_FOLDERS: dict[str, type[Report | Status | Stop]] = {REPORTS: Report, "statuses": Status, "stop": Stop}
+_IGNORED = "ignored.json"
+_RULE = "STUDY-21"
+
+
+@dataclass(frozen=True)
+class _Ignored:
+    reports: tuple[IgnoredReport, ...]
+
+
+@dataclass(frozen=True)
+class ExportReport:
+    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the rest."""
+
+    deliveries: tuple[Delivery, ...]
+    results: Results
+    unchecked: tuple[str, ...]
+
+
+def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
+    """Add the records and the page to a folder, which has the study's model and chain if the site has them.
+
+    **Raises** FlobcError, OSError.
+    """
+    outcome = read_outcome(proof)
+    (folder / REPORTS).mkdir(parents=True)
+    (folder / STUDY).write_bytes(encode_document(proof.study))
+    for name, cls in _FOLDERS.items():
+        for record in (record for record in proof.records if record.kind == cls.__name__):
+            site = outcome.study.proposed.version.get_card(record.site).name
+            write_atomically(folder / name / f"{site}.json", [_format_record(cls, record)], flush=False)
+    if proof.ignored:
+        (folder / _IGNORED).write_bytes(encode_document(_Ignored(proof.ignored)))
+    delivery = read_delivery(outcome, folder / CHAIN if (folder / CHAIN).exists() else None)
+    write_page(build_results(delivery), folder)
+    return delivery
+
+
+def write_page(results: Results, folder: Path) -> None:
+    """Write the page and its tables. **Raises** OSError."""
+    for name, content in render_results(results).items():
+        write_atomically(folder / name, [content], flush=False)
+
+
+def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportReport:
+    """Verify the folder of a study or a series. Without an id, its own federation is trusted.
+
+    **Raises** VerificationError that names what is wrong.
+    """
+    try:
+        if (folder / STUDY).exists():
+            return _verify_study(folder, federation_id)
+        folds = [_verify_study(each, federation_id) for each in sorted((folder / FOLDS).glob("[!.]*"))]
+        deliveries = tuple(fold.deliveries[0] for fold in folds)
+        results = build_series_results(deliveries)
+        unchecked = (*check_results(results, folder), *(each for fold in folds for each in fold.unchecked))
+        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)))
+    except (UsageError, OSError) as error:
+        raise ExportError(f"{str(error).partition(';')[0].removesuffix('.')}.") from error
+
+
+class ExportError(VerificationError):
+    """A study's folder is invalid, in a part that has no height."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(0, _RULE, message)
+        self.args = (f"the study's folder breaks {_RULE}: {message}",)
+
+
+def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
+    proof = decode_document(StudyProof, (folder / STUDY).read_bytes(), STUDY)
+    study = read_proof(proof, federation_id)
+    paths = ((cls, path) for name, cls in _FOLDERS.items() for path in sorted((folder / name).glob("[!.]*")))
+    records = tuple(_read_record(cls, path, study) for cls, path in paths)
+    has_ignored = (folder / _IGNORED).exists()
+    ignored = decode_document(_Ignored, (folder / _IGNORED).read_bytes(), _IGNORED).reports if has_ignored else ()
+    outcome = read_outcome(OutcomeProof(proof, records, ignored), federation_id)
+    if has_chain := (folder / CHAIN).exists() or (folder / MODEL).exists():
+        verify_result(study, folder)
+    delivery = read_delivery(outcome, folder / CHAIN if has_chain else None)
+    results = build_results(delivery)
+    return ExportReport((delivery,), results, tuple(check_results(results, folder)))
+
+
+def _format_record(cls: type[Report | Status | Stop], record: BoardRecord) -> bytes:
+    data = {**describe_body(decode_body(cls, record)), "signature": record.signature.hex()}
+    return json.dumps(data, indent=1).encode() + b"\n"
+
+
+def _read_record(cls: type[Report | Status | Stop], path: Path, study: StartedStudy) -> BoardRecord:
+    """Return the unchecked record that a file shows. **Raises** DataError."""
+    source = f"{path.parent.name}/{path.name}"
+    card = next((card for card in study.proposed.version.cards if f"{card.name}.json" == path.name), None)
+    if card is None:
+        raise DataError(f"{source!r} is of no member")
+    content = path.read_bytes().replace(b"\r\n", b"\n")
+    try:
+        data: dict[str, Any] = json.loads(content)
+        signature = bytes.fromhex(data.pop("signature"))
+        if cls is Report:
+            data["figures"] = "" if data["figures"] is None else format_figures(data["figures"])
+        body = encode(decode_document(cls, json.dumps(data).encode(), source))
+        record = BoardRecord(study.start.federation, card.key, cls.__name__, body, signature)
+        encode(record)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, LocalProtocolError) as error:
+        raise DataError(f"{source} is damaged") from error
+    # Otherwise a reader could see other digits than the signed ones, as after a repeated key.
+    require(content == _format_record(cls, record), f"{source} is not the signed one")
+    return record
