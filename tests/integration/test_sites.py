@@ -82,8 +82,9 @@ def federation(tmp_path_factory):
                 sites.run(
                     f"flobc site init {name} {datasets} --address {host}:{port + 2 * number} --approve without-code"
                 )
+            bootstrap = kafka.address.replace("127.0.0.1", "localhost")  # not the address that Kafka advertises
             made = sites.ask(
-                f"flobc federation new trial */*.card --kafka sasl_ssl://{kafka.address} --kafka-ca {kafka.ca}"
+                f"flobc federation new trial */*.card --kafka sasl_ssl://{bootstrap} --kafka-ca {kafka.ca}"
             )
             for name in SITES:
                 secrets = {"FLOBC_KAFKA_PASSWORD": kafka.passwords[name], "SITE_ONLY": "1"}
@@ -137,8 +138,9 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
         assert read_probes(folder / "south/studies/probe/work" / f"{role}.log")[0] == expected
     assert all(Path(path).read_bytes() for path in paths), "outside the sandbox, all of them can be read"
     refusal = f"The study probe was refused a connection to 127.0.0.1:{other_port};"
+    wait_until(lambda: refusal in (folder / "south.log").read_text(), "The refusal in the site's log")
     assert [problem[: len(refusal)] for problem in sites.read("south").problems] == [refusal]
-    assert refusal in (folder / "south.log").read_text()
+    assert f"studies may connect to '{kafka.address}'" in (folder / "south.log").read_text()
     assert refusal in " ".join(sites.run("flobc doctor --dir south", code=1).split())
     explorer = sites.wait_for("south", "probe", lambda view: view.progress.explorer).progress.explorer
     wait_until(lambda: is_serving(explorer), "The explorer's answer outside its sandbox")

@@ -72,13 +72,24 @@ def load_files(loader: Any, name: str, **options: Any) -> Any:
     try:
         with quietly():
             return loader.from_pretrained(name, **options)
-    except (OSError, ValueError, ImportError) as error:
+    except Exception as error:  # the class of a proxy's error depends on the version of the hub's client
+        if refusal := _find_proxy_error(error):
+            raise UsageError(f"Cannot download the pretrained model {name} through the proxy: {refusal}.") from error
+        if not isinstance(error, OSError | ValueError | ImportError):
+            raise
         reason = str(error).strip().partition("\n")[0].partition(". ")[0].rstrip(".")
         advice = "check its name, and that it fits the data."
         if isinstance(error, ImportError):
             require_extras("huggingface")
             advice = "install the package that it needs."
         raise UsageError(f"Cannot load the pretrained model {name} ({reason}); {advice}") from error
+
+
+def _find_proxy_error(error: BaseException | None) -> BaseException | None:
+    """Return the cause that quotes a proxy's answer, if any. transformers blames the model's name instead."""
+    while error is not None and type(error).__name__ != "ProxyError":
+        error = error.__context__
+    return error
 
 
 def load_checkpoint(loader: Any, name: str, **options: Any) -> tuple[Any, list[str]]:

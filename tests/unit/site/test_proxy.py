@@ -1,6 +1,9 @@
 """What the site's proxy lets studies and jobs reach, with real sockets."""
 
+import os
 import socket
+import subprocess
+import sys
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
@@ -84,6 +87,15 @@ def test_a_refusal_names_its_remedy_and_ends_with_it(site):
     assert list_reached(site, site.job) == ["other"]
     site.policy.write_text(f"hosts: ['{other}']\nslots: none")
     assert list_reached(site, site.job) == []
+
+
+@pytest.mark.slow
+def test_a_refused_download_of_a_model_names_the_remedy(site, tmp_path):
+    code = "from flobc.frameworks.pytorch.huggingface_files import load_tokenizer; load_tokenizer('some/model')"
+    hub = {"HF_ENDPOINT": "https://example.org", "HF_HUB_OFFLINE": "0", "HF_HOME": str(tmp_path)}
+    environment = os.environ | hub | {"https_proxy": site.job.url, "no_proxy": "localhost"}
+    done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=False)
+    assert done.stderr.endswith("through the proxy: 403 To allow example.org:443, add it to hosts in site.yaml.\n")
 
 
 def test_refused_names_are_not_resolved_and_cannot_flood_the_problems(site, monkeypatch):
