@@ -29,7 +29,7 @@ PARTS = {
     "learner.txt": ("data", "services", "torch", "tracing"),
     "ledger.txt": ("s3", "services", "tracing"),
     "explorer.txt": ("explorer", "services"),
-    "site.txt": ("data", "explorer", "kubernetes", "services", "torch", "tracing"),
+    "site.txt": ("data", "explorer", "kubernetes", "results", "services", "torch", "tracing"),
 }
 UNLOCKED = ("flower",)
 """Extras that do not fit the other ones: flwr needs an older protobuf than the development tools."""

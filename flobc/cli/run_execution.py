@@ -50,12 +50,15 @@ from flobc.cli.run_directories import check_run_directory, claim_run, list_runs,
 from flobc.cli.shared_options import DEFAULT_PORT
 from flobc.config.parameters import Given
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.errors import DataError, UsageError
+from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, release_freed_memory
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
+from flobc.report.results_page import PAGE, summarise_results
+from flobc.results.measuring import is_cheap_alone
+from flobc.simulation.results_of_run import measure_run, remove_results, save_results
 from flobc.simulation.run_result import Row, RunResult
 from flobc.simulation.runner import run_chain
 from flobc.task_api.task import Task
@@ -106,7 +109,10 @@ def execute(
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
+        closing = write_page(result, root, compare_alone) if result.site_tests else []
         print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
+        for sentence in closing:
+            console.say(sentence)
         for sentence in list_warnings(result):
             console.warn(sentence)
         release_freed_memory()  # a process with torch needs the most memory while it exits
@@ -133,6 +139,20 @@ def train_alone(result: RunResult, console: Console) -> list[Row]:
             "--compare-alone has no effect, because the data has no sites; use --partition-by, or a file each."
         )
     return result.sites_alone
+
+
+def write_page(result: RunResult, root: Path, compare_alone: bool) -> list[str]:
+    """Write the results page of a run with sites. Return its result and its path, or why there is none."""
+    remove_results(root)
+    try:
+        require_extras("results")
+        with_alone = compare_alone or is_cheap_alone(result.state.genesis.model)
+        results = measure_run(result, root.name, with_alone=with_alone)
+    except (DataError, MissingExtraError, NotFoundError, UsageError) as error:  # the run itself has succeeded
+        return [f"The run has no results page. {error}"]
+    save_results(results, root)
+    model = dict(results.provenance)["model"]
+    return [*(text for _, text in summarise_results(results)), f"Results of the model of {model}: {root / PAGE}"]
 
 
 def list_warnings(result: RunResult) -> list[str]:

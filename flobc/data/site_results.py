@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -74,32 +74,38 @@ def segment_samples(
 
 
 def measure_alone(
-    task: Task, first: Vector, splits: Splits, rounds: Sequence[TrainSettings], metrics: Iterable[str]
+    task: Task, vectors: Mapping[str, Vector], splits: Splits, metrics: Iterable[str]
 ) -> list[dict[str, Any]]:
-    """Return the rows of :func:`measure_sites` for models that each site trains on its own examples only.
-
-    Each site starts from ``first``, and trains :data:`ALONE_FACTOR` times with the settings of each of the ``rounds``.
-    It keeps the model with the lowest loss on its own validation examples, or the last one if it has none. Sites
-    without training or test examples have no row. **Shapes**: ``first`` (D,).
-    """
-    if splits.groups is None or splits.test_groups is None:
-        return []
+    """Return the rows of :func:`measure_sites` for each site's own model. **Shapes**: ``vectors`` (D,) each."""
     undefined = dict.fromkeys(metrics, math.nan)
     rows = []
-    for site in np.intersect1d(splits.groups, splits.test_groups).tolist():
-        train = splits.train[np.flatnonzero(splits.groups == site)]
-        validation = splits.validation[np.flatnonzero(splits.validation_groups == site)]
+    for site, vector in vectors.items():
         tested = np.flatnonzero(splits.test_groups == site)
-        vector = train_alone(task, first, train, validation, rounds)
         values = _measure_site(task, vector, splits.test[tested], undefined)
         rows.append({"site": site, "examples": _count(splits.test, tested), **values})
     return rows
 
 
+def train_sites_alone(task: Task, first: Vector, splits: Splits, rounds: Sequence[TrainSettings]) -> dict[str, Vector]:
+    """Return the result of :func:`train_alone` for each site that has training and test examples."""
+    if splits.groups is None or splits.test_groups is None:
+        return {}
+    vectors = {}
+    for site in np.intersect1d(splits.groups, splits.test_groups).tolist():
+        train = splits.train[np.flatnonzero(splits.groups == site)]
+        validation = splits.validation[np.flatnonzero(splits.validation_groups == site)]
+        vectors[site] = train_alone(task, first, train, validation, rounds)
+    return vectors
+
+
 def train_alone(
     task: Task, first: Vector, train: Examples, validation: Examples, rounds: Sequence[TrainSettings]
 ) -> Vector:
-    """Return the model that one party gets without a chain, as :func:`measure_alone` says. **Shapes**: (D,)."""
+    """Return the model that one party gets without a chain. **Shapes**: (D,).
+
+    It starts from ``first``, and trains :data:`ALONE_FACTOR` times with the settings of each of the ``rounds``. It
+    keeps the model with the lowest loss on its validation examples, or the last one if it has none.
+    """
     vector = first
     best = first
     lowest = math.inf

@@ -1,46 +1,122 @@
-"""Render a study's results as one page with its tables, and check such files."""
+"""Render a study's results as one self-contained page with its tables as CSV, and check such files (RESULTS-13).
+
+This module can be imported without the extra ``results``, so that ``flobc verify`` can say what it could not check.
+"""
 
 from __future__ import annotations
 
-import html
-from collections.abc import Sequence
+import base64
+import re
+from collections.abc import Mapping
+from importlib.resources import files
 from pathlib import Path
 
-from flobc.chain.offchain_metadata import SiteNodes
-from flobc.chain.readers import ChainReader
-from flobc.errors import DataError
-from flobc.protocol.genesis import Genesis
+from flobc.errors import DataError, MissingExtraError
+from flobc.extras import require_extras
+from flobc.results.methods import describe_task, describe_training
 from flobc.results.results import Results, SiteResult
 
-__all__ = ["Results", "SiteResult"]
+__all__ = [
+    "FILES",
+    "PAGE",
+    "TABLES",
+    "Results",
+    "SiteResult",
+    "check_results",
+    "describe_task",
+    "describe_training",
+    "render_results",
+    "summarise_results",
+]
+
 PAGE = "results.html"
+TABLES = "tables"
+_SHEETS = ("flow", "table1", "performance", "heterogeneity", "calibration", "constant", "alone", "sites")
+FILES = (PAGE, *(f"{TABLES}/{name}.csv" for name in _SHEETS))
+"""All files that results may have."""
+_PLOT = re.compile(rb'<img data-library="(matplotlib [\w.+]{1,40})" src="data:image/svg\+xml;base64,[\w+/=]*"')
+_PLOTS_BYTES = 10_000_000
+"""Room for the plots of another release of matplotlib. A larger file is not read."""
 
 
 def render_results(results: Results) -> dict[str, bytes]:
-    """Return the files by their paths."""
-    return {PAGE: f"<!doctype html><pre>{html.escape(repr(results))}</pre>".encode()}
+    """Return ``results.html`` and ``tables/*.csv`` by their paths. Equal results give equal bytes.
+
+    **Raises** MissingExtraError.
+    """
+    require_extras("results")
+    import jinja2  # noqa: PLC0415 - see the module's docstring
+
+    from flobc.report import results_plots  # noqa: PLC0415
+    from flobc.results.findings import CHANCE, Findings, show_interval  # noqa: PLC0415
+    from flobc.results.tables import build_tables, capitalise  # noqa: PLC0415
+
+    findings = Findings(results)
+    tables = build_tables(findings)
+    environment = jinja2.Environment(autoescape=True, undefined=jinja2.StrictUndefined, trim_blocks=True)
+    environment.filters |= {"interval": show_interval, "capitalise": capitalise}
+    page = environment.from_string(files("flobc.report").joinpath("results.html.jinja").read_text("utf-8")).render(
+        results=results,
+        findings=findings,
+        tables=tables,
+        has_chance=findings.main in CHANCE,
+        plots={name: base64.b64encode(plot).decode() for name, plot in results_plots.draw_plots(findings).items()},
+        library=results_plots.LIBRARY,
+        most_panels=results_plots.MOST_PANELS,
+    )
+    sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
+    return {PAGE: page.encode(errors="replace"), **sheets}
 
 
 def summarise_results(results: Results) -> list[tuple[str, str]]:
-    """Return a few lines for the terminal."""
-    return [(site.name, site.gap or "reported") for site in results.sites]
+    """Return the page's first sentences for a terminal, under different titles. **Raises** MissingExtraError."""
+    require_extras("results")
+    from flobc.results.findings import Findings  # noqa: PLC0415 - see the module's docstring
+
+    findings = Findings(results)
+    lines = list(zip(("result", "external"), findings.list_headlines(), strict=False))
+    cautions = " ".join(findings.list_cautions())
+    return [*lines, ("caution", cautions)] if cautions else lines
 
 
 def check_results(results: Results, folder: Path) -> list[str]:
-    """Check the files in a folder. **Raises** DataError."""
-    for name, content in render_results(results).items():
-        if not (folder / name).is_file() or (folder / name).read_bytes() != content:
-            raise DataError(f"{name} differs from what the sites' figures give.")
-    return []
+    """Check that the page and the tables in a folder are those of these results. Return what could not be checked.
+
+    **Raises** DataError if a file is missing or differs, or if there is a further table.
+    """
+    try:
+        expected = render_results(results)
+    except MissingExtraError as error:
+        return [f"{PAGE} and its tables were not compared with the reports. {error}"]
+    found = {name: _read(folder, name, len(content) + _PLOTS_BYTES) for name, content in expected.items()}
+    unchecked = []
+    if others := set(_PLOT.findall(found[PAGE])) - set(_PLOT.findall(expected[PAGE])):
+        unchecked.append(
+            f"The plots in {PAGE} were not checked, because {min(others).decode()} drew them; its text and tables were."
+        )
+        for each in (found, expected):
+            each[PAGE] = _PLOT.sub(b"<img", each[PAGE])
+    _require_equal(found, expected, folder)
+    return unchecked
 
 
-def describe_task(genesis: Genesis) -> tuple[str, ...]:
-    """Return sentences about the task."""
-    return (f"The task was {genesis.task}.",)
+def _read(folder: Path, name: str, most_bytes: int) -> bytes:
+    path = folder / name
+    if not path.is_file() or path.stat().st_size > most_bytes:
+        raise DataError(f"{path} is missing, or is not the file that the sites' figures give; export the study again.")
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise DataError(f"Cannot read {path} ({error.strerror}); check its permissions.") from error
 
 
-def describe_training(
-    reader: ChainReader, sites: Sequence[SiteNodes], height: int
-) -> tuple[tuple[str, ...], dict[str, tuple[str, ...]]]:
-    """Return sentences of methods, and remarks by site."""
-    return (*describe_task(reader.genesis), f"The model is that of round {height}."), {site.name: () for site in sites}
+def _require_equal(found: Mapping[str, bytes], expected: Mapping[str, bytes], folder: Path) -> None:
+    for name, content in expected.items():
+        if found[name] != content:
+            raise DataError(
+                f"{folder / name} differs from what the sites' figures give. It was changed, or another release of "
+                "FLoBC wrote it; export the study again."
+            )
+    for path in sorted((folder / TABLES).glob("*.csv")):
+        if f"{TABLES}/{path.name}" not in expected:
+            raise DataError(f"{path} does not follow from the sites' figures; move it out of the folder.")

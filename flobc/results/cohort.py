@@ -34,7 +34,7 @@ _MOST_DECIMALS = 45
 """The smallest float32 has so many."""
 _ONE_DOMINATES = 0.5
 _FEW_DOMINATE = 0.9
-"""Usual limits of the dominance rule: the share of a sum of squares that one patient, or the outermost few, may have."""
+"""The usual dominance rule: the share of a sum of squares that one patient, or the outermost few, may have."""
 _FEW_VALUES = 4
 """A total, a mean and a variance determine the counts of three values, and often of four, because counts are whole."""
 

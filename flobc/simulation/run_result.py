@@ -30,7 +30,7 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.data.site_results import measure_alone, measure_sites, segment_samples
+from flobc.data.site_results import measure_alone, measure_sites, segment_samples, train_sites_alone
 from flobc.errors import NotFoundError, UsageError
 from flobc.model_export.export import read_model
 from flobc.preparation.genesis_builder import PreparedChain
@@ -254,12 +254,18 @@ class RunResult:
         """
         if self.splits is None:
             return []
+        return measure_alone(self.prepared.task, self.vectors_alone, self.splits, self.tests[max(self.tests)].values)
+
+    @cached_property
+    def vectors_alone(self) -> dict[str, Vector]:
+        """The models of ``sites_alone`` by site. **Shapes**: (D,) each."""
+        if self.splits is None:
+            return {}
         task = self.prepared.task
         is_private = self.state.params.privacy.noise
         get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
         rounds = [get_settings(height) for height in range(self.state.height)]
-        metrics = self.tests[max(self.tests)].values
-        return measure_alone(task, self.prepared.initial_model, self.splits, rounds, metrics)
+        return train_sites_alone(task, self.prepared.initial_model, self.splits, rounds)
 
     @cached_property
     def masks(self) -> dict[str, npt.NDArray[np.uint8]]:
