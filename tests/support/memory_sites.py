@@ -14,6 +14,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.protocol.encoding import compute_digest
 from flobc.runtime.credentials import KafkaAccess
 from flobc.site.directory import SiteDirectory, create_site
+from flobc.site.job_folder import CHECK
 from flobc.site.overview import Overview
 from flobc.site.requests import encode_request, get_queue
 from flobc.site.study_folder import PROGRESS, Progress
@@ -21,20 +22,23 @@ from flobc.studies.federation import build_federation_file
 from flobc_site.board_link import BoardLink
 from flobc_site.service import SiteService
 from tests.support.memory_topics import MemoryBroker
-from tests.support.studies import NAMES, build_proposal
+from tests.support.studies import NAMES, PASSED, build_proposal
 from tests.support.waiting import wait_until
 
 STANDING = "approve: [{code: none}]"
 
 
 class RecordingRunner:
-    """A runner whose studies do nothing until a test ends them."""
+    """A runner whose studies do nothing until a test ends them. Jobs find ``check``, and hang while that is None."""
 
     def __init__(self):
         self.running = {}
         self.starts = []
         self.has_sandbox = True
         self.missing = set()
+        self.check = PASSED
+        self.jobs = {}
+        self.checked = 0
 
     def is_isolating(self):
         return self.has_sandbox
@@ -46,15 +50,21 @@ class RecordingRunner:
         return []
 
     def list_started(self):
-        return dict.fromkeys(self.running)
+        while self.jobs and self.check is not None:
+            (self.jobs.popitem()[1].folder / "work" / CHECK).write_text(self.check.model_dump_json())
+        return dict.fromkeys(self.running | self.jobs)
 
     def start(self, assignment):
+        if assignment.is_job:
+            self.jobs[assignment.name] = assignment
+            self.checked += 1
+            return
         assert all(other.slot != assignment.slot for other in self.running.values()), "two studies on one port"
         self.running[assignment.name] = assignment
         self.starts.append(assignment.name)
 
     def stop(self, name):
-        del self.running[name]
+        del (self.jobs if name in self.jobs else self.running)[name]
 
 
 class MemorySite:
@@ -71,6 +81,7 @@ class MemorySite:
         """Start the site, or start it again as after a crash, which its studies do not survive."""
         self.stop()
         self.runner.running.clear()
+        self.runner.jobs.clear()
         self.link = BoardLink(lambda: self._sites.broker.open("board"), self._sites.federation)
         ports = (self.link, self.runner, self.files)
         self.metrics = Metrics()
@@ -144,9 +155,9 @@ class MemorySites(dict):
         self._wait_for_links()
 
     def settle(self, after_s=0):
-        """Take enough steps for a proposal, its consents, its start, and the statuses that follow."""
+        """Take enough steps for a proposal, its checks and consents, its start, and the reports and statuses that follow."""
         self.now_s += after_s
-        for _ in range(6):
+        for _ in range(8):
             self.step()
 
     def _wait_for_links(self):

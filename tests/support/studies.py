@@ -12,7 +12,9 @@ from flobc.protocol.encoding import compute_digest, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.protocol.sync_schemes import SyncParams
+from flobc.results.figures import Flow, SiteFigures
 from flobc.studies.board import apply_record, build_board, conclude_proposal
+from flobc.studies.checks import Check
 from flobc.studies.consent import Site, SiteState, apply_board, approve, list_unpublished
 from flobc.studies.documents import decode_document, encode_document
 from flobc.studies.federation import build_card, build_federation_file
@@ -25,6 +27,21 @@ NAMES = ("east", "north", "south", "west")
 KEYS = {name: Identity.from_seed(sha256(name.encode()).digest()) for name in (*NAMES, "stranger")}
 DEADLINE_S = 1000
 CODE = {"task.py": b"raise SystemExit('This code must not run.')\n"}
+FIGURES = SiteFigures(rows="test", min_patients=5, flow=Flow(patients=1000, train=600, validation=200, test=200))
+PASSED = Check(data="da7a", patients=1000, trained=600, validated=200, figures=FIGURES)
+
+
+class EveryCheck(dict):
+    """Checks by study. All others have passed."""
+
+    def __contains__(self, study):
+        return True
+
+    def __missing__(self, study):
+        return PASSED
+
+    def get(self, study):
+        return self[study]
 
 
 def build_certificate(*, is_authority=False):
@@ -54,13 +71,19 @@ def build_proposal(name="relapse", files=None, noise=0, genesis=GENESIS, **chang
     return replace(proposal, **changes)
 
 
+def build_description(name="overview", **changes):
+    return build_proposal(name, rounds=0, min_validators=0, **changes)
+
+
 def sign(name, body):
     return sign_record(KEYS[name], FEDERATION.id, body)
 
 
 def build_site(name, dataset="", slots=2):
     return Site(
-        KEYS[name], parse_policy("site.yaml", f"slots: {slots}\ndatasets:\n  patients: {{path: /p, {dataset}}}")
+        KEYS[name],
+        parse_policy("site.yaml", f"slots: {slots}\ndatasets:\n  patients: {{path: /p, {dataset}}}"),
+        checks=EveryCheck(),
     )
 
 
