@@ -152,7 +152,8 @@ def _release_performance(
     if not patients or _is_few((flow.patients or 0) - patients, min_patients):
         return None, "few_patients"
     if not _may_state_events(measured, flow.patients or 0, outcome, min_patients):
-        if measured.kind in ("binary", "survival"):
+        lead = measured.metrics["accuracy"].minus_constant if measured.kind == "classes" else None
+        if measured.kind in ("binary", "survival") or (lead is not None and not lead.value):
             return None, "few_events"
         metrics = measured.metrics
         if measured.kind == "classes":  # the constant answer's accuracy is the share of its class

@@ -75,6 +75,17 @@ def test_a_site_that_is_better_alone_shows_in_the_summary_and_the_report(flobc):
 def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, capsys):
     summary, shown = flobc(f"{RUN.replace(' --validators 1', '')} --rounds 6 --dir run")
     assert "use --preset exact" in shown
+    height = summary["best_height"]
+    assert f"Results of the model of height {height}: {Path('run/results.html').absolute()}" in shown
+    tables = {each.stem: list(csv.DictReader(each.read_text().splitlines())) for each in Path("run/tables").iterdir()}
+    flobc(f"model export run --height {height} --out best")
+    card = [line.split(" | ") for line in Path("best/README.md").read_text().split("## Results")[1].splitlines()]
+    exported = [float(cells[4]) for cells in card if cells[0].endswith(".csv")]
+    assert [float(row["AUC"]) for row in tables["performance"][:3]] == pytest.approx(exported, abs=6e-4)
+    assert [row["Included"] for row in tables["flow"]] == ["300", "300", "100", "700"]
+    assert tables["alone"][2]["The model is"] == "worse"
+    assert "the model does not fit" in tables["sites"][2]["Remarks"]
+    assert "federated learning with FLoBC, in 6 rounds" in Path("run/results.html").read_text()
     (notice,) = summary["notices"]
     assert "warning: The model does not fit the data of west.csv" in shown
     assert flobc("status run")[0]["notices"] == [notice]

@@ -1,0 +1,60 @@
+"""Patients with predictions of a known quality."""
+
+
+import numpy as np
+
+from flobc import Outcomes
+from flobc.results.cohort import describe_classes, describe_numbers
+from flobc.results.figures import Flow, SiteFigures
+from flobc.results.performance import measure_outcomes
+
+KINDS = ("binary", "classes", "number", "survival")
+SITES = ((200, 1.2), (600, 0.8), (100, 1.5), (300, 1.0), (150, 0.6))
+"""The patients of each site, and how strongly its outcome follows the score. AUCs lie from 0.66 to 0.82."""
+
+
+def draw_outcomes(kind, patients, strength, generator, rows=1):
+    """Return the outcomes with a model's predictions, those with a worse model's, and the patient of each row."""
+    persons = np.repeat(np.arange(patients), rows)
+
+    def share(draw, *shape):  # most rows of a patient have the same value, which keeps the distribution of one row
+        is_shared = generator.random(len(persons)) < 0.8
+        return np.where(is_shared, draw(size=(*shape, patients))[..., persons], draw(size=(*shape, len(persons)))).T
+
+    shape = (3,) if kind == "classes" else ()
+    score = share(generator.normal, *shape)
+    scores = [score, 0.8 * score + 0.6 * share(generator.normal, *shape)]
+    if kind == "binary":
+        observed = (strength * score - 1 + share(generator.logistic) > 0).astype(int)
+        scores = [np.stack([0 * each, each - 1], 1) for each in scores]
+    elif kind == "classes":
+        observed = (strength * score + [1, 0, 0] + share(generator.gumbel, 3)).argmax(1)
+    elif kind == "number":
+        observed = strength * score + share(generator.normal)
+    else:
+        times = share(generator.exponential) / np.exp(strength * score)
+        ends = share(generator.exponential)
+        observed = np.stack([np.minimum(times, ends).round(2), times < ends], 1)
+    model, alone = (Outcomes("classes" if kind == "binary" else kind, each, observed) for each in scores)
+    return model, alone, persons
+
+
+def draw_performance(kind, patients, strength, generator, rows=1):
+    model, alone, persons = draw_outcomes(kind, patients, strength, generator, rows)
+    return measure_outcomes(model, persons, 5, alone)
+
+
+def draw_figures(kind, patients, strength=1.0, seed=0, others=(50, 50)):
+    """Return a site's exact figures. ``others`` are its training patients without and with the event."""
+    generator = np.random.default_rng(seed)
+    measured = draw_performance(kind, patients, strength, generator)
+    total = patients + sum(others)
+    age = describe_numbers("age", generator.normal(60, 12, total), 5)
+    outcome = None
+    if measured.events is not None:
+        labels = np.where(
+            np.arange(total) < measured.events + others[1], measured.event_class, not measured.event_class
+        )
+        outcome = describe_classes("ill", ["no", "yes", "maybe"][: labels.max() + 1], labels, np.arange(total))
+    flow = Flow(patients=total, train=sum(others), validation=0, test=patients)
+    return SiteFigures(rows="test", min_patients=5, flow=flow, outcome=outcome, columns=(age,), performance=measured)

@@ -1,0 +1,201 @@
+"""The results page says what the figures give, marks its gaps, and withstands a hostile site."""
+
+import base64
+import csv
+import json
+import re
+from contextlib import suppress
+from dataclasses import replace
+from xml.etree import ElementTree
+
+import numpy as np
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flobc import Outcomes, extras
+from flobc.errors import DataError
+from flobc.report.results_page import FILES, PAGE, check_results, render_results, summarise_results
+from flobc.results.cohort import describe_numbers
+from flobc.results.disclosure import release, suppress_cells
+from flobc.results.figures import LARGEST, Cell, Characteristic, Flow, SiteFigures, parse_figures
+from flobc.results.findings import Findings
+from flobc.results.performance import measure_outcomes
+from flobc.results.results import Results, SiteResult
+from flobc.results.tables import build_tables
+from tests.support.simulated_patients import KINDS, draw_figures, draw_outcomes
+
+
+def gather(*sites, kind="training"):
+    named = (each if isinstance(each, SiteResult) else SiteResult(f"s{n}", each) for n, each in enumerate(sites))
+    return Results("risk", "To predict", kind, tuple(named))
+
+
+def read_table(results, name):
+    return list(csv.DictReader(build_tables(Findings(results))[name].encode_csv().decode().splitlines()))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_first_sentence_says_whether_anything_was_learnt(kind):
+    """RESULTS-12. With the strength 0, outcomes are coin tosses."""
+    good, tossed, inverse = (
+        summarise_results(gather(*(draw_figures(kind, 300, strength, seed) for seed in (1, 2))))[0][1]
+        for strength in (2, 0, -1)
+    )
+    assert good.endswith(
+        "600 test patients at 2 sites that trained the model, which is better than the constant answer."
+    )
+    assert "nothing was learnt" in tossed
+    assert "which is worse than the constant answer" in inverse
+
+
+def test_a_good_order_does_not_hide_bad_risks():
+    """RESULTS-12."""
+    model, _, persons = draw_outcomes("binary", 300, 1, np.random.default_rng(0))
+    shifted = measure_outcomes(Outcomes("classes", model.predicted + np.array([0, 3]), model.observed), persons, 5)
+    lines = dict(summarise_results(gather(draw_figures("binary", 300).model_copy(update={"performance": shifted}))))
+    assert "but its predicted risks are worse than the constant answer" in lines["result"]
+    assert "miscalibrated" in lines["caution"]
+
+
+def test_only_sites_that_count_are_pooled():
+    """RESULTS-10, RESULTS-11."""
+    small, large, other = (draw_figures("binary", size) for size in (100, 300, 200))
+    results = gather(
+        small,
+        large,
+        SiteResult("gone", None, "withdrew"),
+        draw_figures("number", 100),
+        SiteResult("far", other, is_external=True),
+        SiteResult("again", other, is_external=True, may_have_trained=True),
+    )
+    rows = {row["Site"]: row for row in read_table(results, "performance")}
+    assert list(rows) == ["s0", "s1", "gone", "s3", "Pooled, 2 sites", "far", "again"]
+    mean = np.average([each.performance.metrics["auc"].model.value for each in (small, large)], weights=[1, 3])
+    assert (rows["Pooled, 2 sites"]["Patients"], rows["Pooled, 2 sites"]["AUC"]) == ("400", f"{mean:.3f}")
+    assert (rows["gone"]["Gap"], rows["gone"]["AUC"]) == ("withdrew", "")
+    assert read_table(results, "flow")[-1]["Site"] == "Total, 5 of 6 sites"
+    lines = dict(summarise_results(results))
+    assert "200 test patients at 1 site that did not train" in lines["external"]
+    assert re.search(r"gone \(withdrew\), s3 \(measured another kind.* again may have trained", lines["caution"])
+
+
+def describe(ages, *counts):
+    cells = suppress_cells([Cell(name=name, count=count) for name, count in zip("abc", counts, strict=True)], 5)
+    columns = (describe_numbers("age", ages, 5), Characteristic(name="stage", kind="category", cells=cells))
+    flow = Flow(patients=len(ages), train=len(ages), validation=0, test=0)
+    return SiteFigures(rows="all", min_patients=5, flow=flow, columns=columns)
+
+
+def test_a_total_with_a_hidden_cell_is_a_range():
+    """RESULTS-11."""
+    ages = np.linspace(20, 79.8, 300)
+    tiny = release(describe(ages[:3], 1, 1, 1), 5, b"")
+    results = gather(describe(ages[:100], 60, 2, 38), describe(ages[100:], 90, 10, 100), tiny, kind="description")
+    assert [(row["s0"], row["s2"], row["Total, 2 of 3 sites"]) for row in read_table(results, "table1")] == [
+        ("100", "n/a", "300"),
+        ("29.90 (5.80)", "n/a", f"{ages.mean():.1f} (17.4)"),  # 17.35, from rounded parts
+        ("60 (60.0)", "n/a", "150 (50.0)"),
+        ("fewer than 5", "n/a", "11 to 14"),
+        ("36 to 39", "n/a", "136 to 139"),
+    ]
+    assert b"300 eligible patients with an outcome at 2 of 3 sites" in render_results(results)[PAGE]
+    assert b"performance is unknown" in render_results(gather(tiny, None))[PAGE]
+
+
+def save(folder, files):
+    (folder / "tables").mkdir(exist_ok=True)
+    for name, content in files.items():
+        (folder / name).write_bytes(content)
+
+
+@pytest.mark.parametrize("name", [PAGE, "tables/table1.csv", "tables/more.csv"])
+def test_invalid_file_of_results(tmp_path, name):
+    """RESULTS-13."""
+    results = gather(describe(np.arange(123.0), 41, 41, 41), kind="description")
+    with pytest.raises(DataError, match="missing"):
+        check_results(results, tmp_path)
+    files = render_results(results)
+    save(tmp_path, files | {name: files.get(name, b"").replace(b"123", b"124", 1)})
+    with pytest.raises(DataError, match=name):
+        check_results(results, tmp_path)
+
+
+def test_what_cannot_be_checked_is_said(tmp_path, monkeypatch):
+    """RESULTS-13."""
+    results = gather(draw_figures("binary", 100))
+    files = render_results(results)
+
+    def check(page):
+        save(tmp_path, files | {PAGE: page})
+        return " ".join(check_results(results, tmp_path))
+
+    assert not check(files[PAGE])
+    redrawn = files[PAGE].replace(b"base64,", b"base64,AAAA")
+    older = redrawn.replace(b"matplotlib 3", b"matplotlib 2")
+    assert "plots in results.html were not checked" in check(older)
+    for page in (redrawn, older.replace(b"is better", b"is worse")):
+        with pytest.raises(DataError, match="differs"):
+            check(page)
+    monkeypatch.setitem(extras.EXTRAS, "results", ("not_installed",))
+    assert "were not compared" in check(b"")
+
+
+def test_names_stay_text():
+    """RESULTS-2."""
+    name = '=1;@x<script>"$^{$&医'
+    data = json.loads(draw_figures("binary", 100).model_dump_json())
+    data["columns"][0]["name"] = name
+    data["outcome"]["cells"][0]["name"] = name
+    data["performance"] |= {
+        "kind": "other",
+        "own_name": name,
+        "metrics": {"own": data["performance"]["metrics"]["auc"]},
+    }
+    site = SiteResult(name, parse_figures(json.dumps(data)), remarks=(name,), signer=name)
+    files = render_results(replace(gather(site, site), title=name, purpose=name, notes=(name,), methods=(name,)))
+    assert set(files) == set(FILES)
+    page = files.pop(PAGE)
+    assert b"<script" not in page
+    for plot in re.findall(rb'base64,([^"]*)', page):
+        assert name in ElementTree.fromstring(base64.b64decode(plot)).itertext()
+    assert not re.search(rb'(?m)(^|[,;])"?[=@]', b"".join(files.values()))
+
+
+def list_places(data):
+    for key, value in data.items() if isinstance(data, dict) else enumerate(data):
+        yield from list_places(value) if isinstance(value, dict | list) else ()
+        yield data, key
+
+
+@pytest.mark.filterwarnings("error")
+@settings(max_examples=settings().max_examples // 10, deadline=None)
+@given(st.sampled_from(KINDS), st.randoms(use_true_random=True))
+def test_no_accepted_figures_break_the_page(kind, random):
+    """RESULTS-2."""
+    extremes = [0, 1, -50, 10**10, LARGEST, -LARGEST, 5e-324, 1e-39, 1 - 1e-16, None, True, "", "date", "missing"]
+    honest = draw_figures(kind, 100)
+    figures = honest
+    for _ in range(random.choice([30, 300])):
+        data = json.loads(figures.model_dump_json())
+        parent, key = random.choice(list(list_places(data)))
+        parent[key] = random.choice(extremes)
+        with suppress(DataError):
+            figures = parse_figures(json.dumps(data))
+    files = render_results(gather(figures, honest, release(figures, min(5, figures.min_patients), b"")))
+    assert not re.search(rb"\bnan\b", b"".join(files[name] for name in files if name != PAGE))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ('"value":0.', '"value":7.'),
+        ('"test":100', '"test":"100"'),
+        ('"patients":200', '"patients":201'),
+        ("{", '{"x":1,'),
+    ],
+)
+def test_invalid_figures(old, new):
+    """RESULTS-2."""
+    with pytest.raises(DataError, match="malformed"):
+        parse_figures(draw_figures("binary", 100).model_dump_json().replace(old, new, 1))
