@@ -289,7 +289,9 @@ def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, no
         if check.error or not is_free:  # the steward can mend an error, and approve again
             return state
         state = replace(state, pauses={name: cause for name, cause in state.pauses.items() if name != dataset})
-        return _set(state, replace(_build_participation(site, state, board, study), approved_code=_name_code(study)))
+        return _set(
+            state, replace(_build_participation(site, state, board, study), approved_code=_name_approval(state, study))
+        )
     rules = _list_rules(site, state, board, study, now_s)
     if rules and any(item.topic not in WITHOUT_VALUES for item in check.doubts):
         state = replace(state, pauses={**state.pauses, dataset: study.proposal.name})
@@ -343,7 +345,7 @@ def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
     item = state.find(study.id) or _reserve(study, _get_name(state, study))
     state = _set(state, _end(item, Status(study.id, "withdrawn" if item.consent else "declined", reason)))
     for other in state.participations if item.consent else ():
-        if (other.dataset, other.approved_code) == (item.dataset, _name_code(study)):
+        if (other.dataset, other.approved_code) == (item.dataset, _name_approval(state, study)):
             state = _set(state, replace(other, approved_code=""))
     return state
 
@@ -536,7 +538,8 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
     dataset = site.policy.datasets.get(name)
     if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
         return []
-    is_reviewed = any((item.dataset, item.approved_code) == (name, _name_code(study)) for item in state.participations)
+    approval = (name, _name_approval(state, study))
+    is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
     return [
         rule
         for rule in dataset.approve
@@ -563,6 +566,11 @@ def _name_code(study: ProposedStudy) -> str:
     """The task's name and the schema count too, because they choose what runs and which columns it reads."""
     genesis = study.proposal.genesis
     return f"{genesis.code.hex()} {sha256(study.proposal.schema).hexdigest()} {genesis.task}"
+
+
+def _name_approval(state: SiteState, study: ProposedStudy) -> str:
+    """A steward who lets the site measure has not agreed to publish updates."""
+    return ("" if _get_name(state, study) in study.proposal.trainers else "only to measure ") + _name_code(study)
 
 
 def _list_slots(participations: Iterable[Participation]) -> set[int]:

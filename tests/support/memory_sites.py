@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import itertools
+import os
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -20,6 +21,7 @@ from flobc.site.requests import encode_request, get_queue
 from flobc.site.study_folder import PROGRESS, Progress
 from flobc.studies.federation import build_federation_file
 from flobc_site.board_link import BoardLink
+from flobc_site.job import Job
 from flobc_site.service import SiteService
 from tests.support.memory_topics import MemoryBroker
 from tests.support.studies import NAMES, PASSED, build_proposal
@@ -28,8 +30,20 @@ from tests.support.waiting import wait_until
 STANDING = "approve: [{code: none}]"
 
 
+def run_job(assignment, table):
+    data = assignment.folder / "data"
+    for name in assignment.datasets:
+        (data / name).mkdir(parents=True)
+        (data / name / "patients.csv").symlink_to(table)
+    with chdir(assignment.folder), patch.dict(os.environ):
+        return Job(assignment.folder / "input", data).check()
+
+
 class RecordingRunner:
-    """A runner whose studies do nothing until a test ends them. Jobs find ``check``, and hang while that is None."""
+    """A runner whose studies do nothing until a test ends them.
+
+    Jobs find ``check``, and hang while that is None. With a ``table``, they really run on it, in this process.
+    """
 
     def __init__(self):
         self.running = {}
@@ -37,6 +51,7 @@ class RecordingRunner:
         self.has_sandbox = True
         self.missing = set()
         self.check = PASSED
+        self.table = None
         self.jobs = {}
         self.checked = 0
 
@@ -51,7 +66,9 @@ class RecordingRunner:
 
     def list_started(self):
         while self.jobs and self.check is not None:
-            (self.jobs.popitem()[1].folder / "work" / CHECK).write_text(self.check.model_dump_json())
+            _, job = self.jobs.popitem()
+            check = self.check if self.table is None else run_job(job, self.table)
+            (job.folder / "work" / CHECK).write_text(check.model_dump_json())
         return dict.fromkeys(self.running | self.jobs)
 
     def start(self, assignment):
@@ -100,6 +117,9 @@ class MemorySite:
     @property
     def overview(self):
         return Overview.model_validate_json(self.files.read("overview.json"))
+
+    def get_view(self, study="relapse"):
+        return self.overview.find_study(study)
 
     def get_answer(self, study="relapse", site=None):
         return str(self.overview.find_study(study).sites[site or self.name])
@@ -155,7 +175,7 @@ class MemorySites(dict):
         self._wait_for_links()
 
     def settle(self, after_s=0):
-        """Take enough steps for a proposal, its checks and consents, its start, and the reports and statuses that follow."""
+        """Take enough steps for a proposal, its checks and consents, its start, and the records that follow."""
         self.now_s += after_s
         for _ in range(8):
             self.step()
@@ -180,6 +200,10 @@ class MemorySites(dict):
     def set_away(self, is_away):
         self.is_away = is_away
         self.broker.set_away(is_away)
+
+    def read_board(self):
+        """Return all bytes that the sites have published."""
+        return b"".join(entry.value for entry in self.broker.open("board").read(0))
 
     def replace_board(self, records):
         """Do what Kafka's operator can: show the sites another topic."""

@@ -17,7 +17,7 @@ def serve(tunnels, handle):
 
 
 def write_plan(root, **fields):
-    plain = {"dataset": "patients", "rounds": 1, "seed": 0, "dp_epsilon": None, "environment": {}}
+    plain = {"dataset": "patients", "rounds": 1, "seed": 0, "dp_epsilon": None, "environment": {}, "data": ""}
     folder = StudyFolder(root)
     folder.create()
     folder.input.mkdir(exist_ok=True)

@@ -34,6 +34,7 @@ from flobc.cli.study_review import (
     compute_review_digest,
     describe_review,
     describe_views,
+    list_sources,
     show_check,
     show_code,
     show_figures,
@@ -108,7 +109,9 @@ def _read_review(client: SiteClient, overview: Overview, view: StudyView) -> Rev
 
 def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:
     files = first.proposal.files.keys()
-    return bool(files & second.proposal.files.keys()) or not (files or second.proposal.files)
+    if files or second.proposal.files:
+        return bool(files & second.proposal.files.keys())
+    return first.proposal.kind == second.proposal.kind
 
 
 def _select_open(overview: Overview, views: list[StudyView], cannot: str) -> list[StudyView]:
@@ -129,9 +132,12 @@ def _print_reviews(reviews: list[Review], *, is_whole: bool) -> None:
     for review in reviews:
         fields, lines = _show_review(review, is_whole=is_whole)
         if review is not first:
-            known_fields, known_lines = _show_review(first, is_whole=is_whole)
-            fields = [each for each in fields if each not in known_fields]
-            lines = [] if lines == known_lines else lines
+            known, _ = _show_review(first, is_whole=is_whole)
+            fields = [each for each in fields if each not in known]
+            is_shown = first.view.stage == review.view.stage and list_sources(first.study.proposal) == list_sources(
+                review.study.proposal
+            )
+            lines = [] if is_shown else lines
             print()
         print_fields(fields)
         print_site_table(review.view.site_table)

@@ -125,7 +125,7 @@ def test_a_steward_sees_the_label_the_columns_and_the_budget(flobc, sites):
     flobc("data describe table.csv --label relapse --out public.json")
     flobc(f"study propose relapse --data table.csv --schema public.json --schema-is-public --dp-epsilon 3.25 {TERMS}")
     shown = show(flobc, sites, "relapse")
-    assert re.search(r"predicts +relapse\nreads +age, weight\n", shown)
+    assert re.search(r"outcome +relapse\nreads +age, weight\n", shown)
     assert "epsilon 3.25 at delta 1e-05; the data set is at 0, and 3.25 with this study; its budget is 8" in shown
     assert f"{SCHEMA}:" in show(flobc, sites, "relapse", "--code")
 
@@ -139,7 +139,7 @@ def test_a_steward_sees_new_code_and_then_its_differences(flobc, sites):
     assert all(words in shown for words in (code, "learning_rate 0.037", "north 900", "class SoftmaxRegression:"))
     assert "Without a terminal" in flobc("study approve first --dir south", code=2)
     assert "another digest" in flobc(f"study approve first --digest {'0' * 32} --dir south", code=2)
-    assert approve(flobc, sites, "first") == "south consents to first.\n"
+    assert approve(flobc, sites, "first").startswith("south consents to first.\n")
 
     Path("code/first_task.py").write_text(EXAMPLE.replace("CLASSES = 3\n", "CLASSES = 3  # \u202e\x1b[2K\n"))
     flobc(f"study propose second code/first_task.py --learning-rate 0.5 {TERMS}")
@@ -173,7 +173,7 @@ def test_reviewing_and_approving_runs_no_code(flobc, tmp_path):
         ("--min-validators 5", "the minimum of validators"),
         ("--sizes nowhere=5", "only invited sites"),
         ("--sizes north=5 --preset fedavg", "need --weight-by examples"),
-        ("--known-to-differ nowhere", "only invited sites can be known to differ"),
+        ("--known-to-differ nowhere", "only invited sites that train can be known to differ"),
         ("--known-to-differ north --scoring none", "only with --scoring joint"),
         ("--sizes north", "The size of north must be"),
         ("--label relapse", "has no effect on the task"),
@@ -259,7 +259,7 @@ def test_sizes_count_once_the_members_approve_them(flobc, sites):
     ):
         flobc(f"study propose {name} synthetic {option} {TERMS}")
         assert words in show(flobc, sites, name)
-    wait_until(lambda: sites["east"].overview.find_study("usual") is not None)
+    wait_until(lambda: (view := sites["east"].overview.find_study("usual")) and view.check)
     views = sites["east"].overview.studies
     assert [view.name for view in views if str(view.sites.get("east")) == "consented"] == ["usual"]
     write_table()

@@ -10,10 +10,12 @@ import pytest
 from PIL import Image
 
 from flobc.cli.main import main
+from flobc.data.loader import DataOptions, load_own
+from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import TaskUri
 from flobc.errors import UsageError
 from flobc.site.overview import DatasetView
-from flobc.site.proposal_disclosure import Sample, describe_data, find_sample
+from flobc.site.proposal_disclosure import Sample, describe_data, describe_model, find_sample
 from flobc.site.proposing import Terms, build_proposal
 from tests.support.studies import FEDERATION
 
@@ -131,12 +133,35 @@ def test_a_given_schema_is_protected_only_if_it_was_made_from_the_sites_data():
             describe(Sample(own, schema=schema, has_budget=True, is_schema_public=True))
 
 
-def test_invalid_schema_of_an_earlier_version_of_the_table():
+def test_a_schema_of_an_earlier_version_of_the_table_is_never_published_as_it_is():
     own = write(diagnosis=plant(["kuru"] * 4, ["gout"]))
     assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "own.json"]) == 0
     own.write_text(own.read_text() + "\n91,yes,gout" * 3)
-    with pytest.raises(UsageError, match="--schema-is-public"):
-        describe(Sample(own, schema=Path("own.json")))
+    assert describe(Sample(own, schema=Path("own.json"))) == describe(Sample(own))
+    for sample in (Sample(own, has_budget=True), Sample()):
+        with pytest.raises(UsageError, match="--schema-is-public"):
+            describe(replace(sample, schema=Path("own.json")))
+
+
+def test_the_threshold_is_that_of_the_data_set(tmp_path):
+    """STUDY-17."""
+    write(diagnosis=plant(["lupus"] * 9, ["flu", "gout"]))
+    view = DatasetView(path="own.csv", budget=None, delta=1e-5, spent=0, has_standing_consent=False)
+    for fewest in (9, 10):
+        datasets = {"patients": view.model_copy(update={"min_patients": fewest})}
+        assert ("lupus" in describe(find_sample(tmp_path, datasets, "patients", None, None))) == (fewest == 9)
+
+
+def test_invalid_earlier_model_with_a_rare_value_or_the_sites_own_figures():
+    """STUDY-19."""
+    own = write(diagnosis=plant([], ["flu", "gout"]))
+    other = write("other.csv", diagnosis=plant(["kuru"] * 4, ["flu", "gout"]), age=plant([], [20, 50, 90]))
+    mine, theirs = (read_encoding(load_own(path, DataOptions("outcome")).encoding, "") for path in (own, other))
+    with pytest.raises(UsageError, match="add --schema-is-public"):
+        describe_model(theirs, Sample(own))
+    assert b"kuru" in describe_model(theirs, Sample(own, is_schema_public=True))
+    with pytest.raises(UsageError, match="exact figures of the site's data"):
+        describe_model(mine, Sample(own, is_schema_public=True))
 
 
 def test_a_link_a_copy_or_the_folder_of_a_data_set_keeps_its_budget(tmp_path):

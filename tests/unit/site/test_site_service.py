@@ -15,15 +15,16 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.site.directory import SiteDirectory
 from flobc.site.doctor_checks import examine_site
-from flobc.site.requests import Approve, Cancel, Decline, RestoreAccount, encode_request
+from flobc.site.requests import Approve, Cancel, Decline, RestoreAccount, StartNow, encode_request
 from flobc.site.study_folder import RESULT, StudyFolder
 from flobc.studies.consent import SERVE_S
 from flobc.studies.federation import build_next_version
-from flobc.studies.records import Status, sign_record
-from flobc_site.nodes import DEPARTED_S, MAX_STARTS, RESTART_S, SILENT_S
+from flobc.studies.records import Status, Stop, sign_record
+from flobc_site.jobs import MAX_ATTEMPTS
+from flobc_site.nodes import COMPARE_S, DEPARTED_S, MAX_STARTS, RESTART_S, SILENT_S
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.scraping import add_up, scrape
-from tests.support.studies import CODE, NAMES
+from tests.support.studies import CODE, NAMES, PASSED
 
 NOISE = 5_000_000
 BUDGET = f"epsilon: 3, validation: /public, {STANDING}"
@@ -57,7 +58,7 @@ def list_findings(site):
 
 def finish(site, monkeypatch, study="relapse"):
     """Let a study end well. Real results are verified in the tests with real nodes."""
-    monkeypatch.setattr(StudyFolder, "take_result", lambda *_: None)
+    monkeypatch.setattr(StudyFolder, "take_result", lambda *_: bytes(32))
     (site.root / "studies" / study / "work" / RESULT).touch()
 
 
@@ -392,3 +393,55 @@ def test_invalid_change_of_kafka(asking):
     """STUDY-2: another Kafka would get every site's password."""
     version = build_next_version(asking.federation.first, remove=["west"])
     assert "does not follow" in asking["north"].ask(replace(version, kafka="elsewhere:9092"))
+
+
+def test_a_training_with_changed_data_waits_for_the_steward(standing):
+    """STUDY-18."""
+    digest = standing.propose()
+    site = standing["south"]
+    for _ in range(MAX_STARTS + 1):
+        site.report(has_other_data=True)
+        site.runner.running.clear()
+        standing.settle(after_s=COMPARE_S)
+    assert (site.get_answer(), site.get_view().waits_for) == ("running", "steward")
+    assert "has changed since the site consented" in site.overview.problems[0]
+    site.runner.check = PASSED.model_copy(update={"data": "0dd"})
+    site.runner.running.clear()
+    site.ask(Approve(digest))
+    standing.settle(after_s=RESTART_S)
+    assert StudyFolder(site.runner.running["relapse"].folder).read_plan().data == "0dd"
+    assert not site.overview.problems
+
+
+def test_a_check_that_keeps_dying_fails(standing):
+    """STUDY-18."""
+    site = standing["south"]
+    site.runner.check = None
+    standing.propose()
+    for _ in range(MAX_ATTEMPTS):
+        assert site.get_view().waits_for == "check"
+        site.runner.jobs.clear()
+        standing.settle()
+    assert site.get_answer() == "declined: its check failed (training)"
+    assert not list(site.directory.jobs.iterdir())
+
+
+def test_a_proposer_starts_early_and_stops(budgeted):
+    """STUDY-7, STUDY-10."""
+    for name in ("south", "west"):
+        budgeted[name].set_policy()
+    north = budgeted["north"]
+    digest = budgeted.propose(noise=NOISE)
+    assert "2 of the 3 sites" in north.ask(StartNow(digest))
+    budgeted["south"].ask(Approve(digest))
+    assert north.ask(StartNow(digest)) == ""
+    assert list(list_running(budgeted)) == ["east", "north", "south"]
+    assert north.ask(Stop(digest, "Wrong label")) == ""
+    assert not list_running(budgeted)
+    assert (budgeted["east"].get_view().stage, budgeted["east"].overview.datasets["patients"].spent) == ("stopped", 0)
+
+
+def test_a_site_does_not_publish_a_proposal_that_it_would_decline(budgeted):
+    """STUDY-17."""
+    assert "has a privacy budget" in budgeted["north"].ask(budgeted.build_proposal())
+    assert not budgeted.read_board()

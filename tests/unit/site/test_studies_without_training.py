@@ -1,0 +1,295 @@
+"""Sites with real jobs on real tables, from a proposal to a verified folder. Only the board is in memory."""
+
+import csv
+import getpass
+import json
+import re
+import shlex
+import shutil
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file
+from sklearn.metrics import roc_auc_score
+
+from flobc.cli.main import main
+from flobc.data.task_uri import TaskUri
+from flobc.errors import VerificationError
+from flobc.site.audit_log import AUDIT_LOG, read_entries
+from flobc.site.doctor_checks import examine_site
+from flobc.site.earlier_model import load_origin
+from flobc.site.proposal_disclosure import Sample
+from flobc.site.proposing import Terms, build_proposal
+from flobc.site.requests import Approve, StartNow
+from flobc.site.study_export import verify_export
+from flobc_site.jobs import FRESH_S
+from tests.support.memory_sites import STANDING, memory_sites
+from tests.support.studies import NAMES, PASSED
+
+SIZES = dict(zip(NAMES, (120, 500, 200, 90), strict=True))
+EXAMPLE = (Path(__file__).parents[3] / "examples" / "numpy_task.py").read_text()
+TASK = TaskUri("patients", label="outcome")
+
+
+def write_table(path, count, *, is_planted=True, unit=1.0):
+    draw = np.random.default_rng(count)
+    age, level = draw.integers(30, 80, count), draw.normal(80, 20, count)
+    outcome = np.where(age + level + draw.normal(0, 20, count) > 140, "yes", "no")
+    rows = [
+        list(row)
+        for row in zip(age, (level / unit).round(2), draw.choice(["flu", "gout"], count), outcome, strict=True)
+    ]
+    if is_planted:
+        rows[7][1:3] = ["98.7654321", "kuru"]
+    with path.open("w", newline="") as file:
+        csv.writer(file).writerows([["age", "level", "diagnosis", "outcome"], *rows])
+    return path
+
+
+def give_tables(sites):
+    for name, site in sites.items():
+        site.runner.table = write_table(sites.folder / f"{name}.csv", SIZES[name])
+    return sites
+
+
+def propose(sites, /, name="relapse", origin=None, *, is_training=False, **changes):
+    terms = Terms(name, "Count", "patients", sites.now_s + 10 * FRESH_S, is_training=is_training)
+    proposal = build_proposal(sites.federation.newest, terms, TASK, {}, Sample(sites["north"].runner.table), origin)
+    assert sites["north"].ask(replace(proposal, **changes)) == ""
+    return sites["north"].get_view(name).digest
+
+
+def export(sites, name="relapse"):
+    assert main(["study", "export", name, "--out", str(sites.folder / name), "--dir", str(sites["north"].root)]) == 0
+    return sites.folder / name
+
+
+def replace_text(path, old, new):
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
+@pytest.fixture
+def sites(tmp_path):
+    with memory_sites(tmp_path, STANDING) as sites:
+        yield give_tables(sites)
+
+
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("earlier")
+    data = write_table(folder / "earlier.csv", 300, is_planted=False)
+    options = "--label outcome --model linear --rounds 2 --trainers 2 --validators 1 --workers 1 --quiet"
+    assert main(shlex.split(f"run --data {data} {options} --dir {folder / 'run'}")) == 0
+    assert main(shlex.split(f"model export {folder / 'run'} --out {folder / 'model'}")) == 0
+    return folder / "model"
+
+
+@pytest.fixture(scope="module")
+def finished(tmp_path_factory, earlier):
+    with memory_sites(tmp_path_factory.mktemp("sites"), STANDING) as sites:
+        propose(give_tables(sites))
+        digest = propose(sites, "external", load_origin(earlier, sites.federation.id))
+        for site in sites.values():
+            site.submit(Approve(digest))
+        sites.settle()
+        for name in ("relapse", "external"):
+            export(sites, name)
+    return sites
+
+
+def test_a_description_has_each_sites_counts(finished):
+    """STUDY-21."""
+    report = verify_export(finished.folder / "relapse", finished.federation.id)
+    assert not report.unchecked
+    assert not any(site.runner.starts for site in finished.values())
+    for site in report.results.sites:
+        events = finished[site.name].runner.table.read_text().count(",yes")
+        assert {cell.name: cell.count for cell in site.figures.outcome.cells} == {
+            "yes": events,
+            "no": SIZES[site.name] - events,
+        }
+
+
+def test_a_validation_has_the_auc_of_the_exported_weights_on_all_rows(finished, earlier):
+    """STUDY-19, STUDY-20."""
+    weight = next(
+        tensor for name, tensor in load_file(earlier / "model.safetensors").items() if name.endswith("weight")
+    )
+    age, level, diagnosis = json.loads((earlier / "flobc.json").read_text())["encoding"]["columns"]
+    results = verify_export(finished.folder / "external").results
+    for site in results.sites:
+        rows = list(csv.DictReader(finished[site.name].runner.table.read_text().splitlines()))
+        numbers = [[float(row[each["name"]]) / each["scale"] for each in (age, level)] for row in rows]
+        codes = [[row["diagnosis"] == value for value in diagnosis["values"]] for row in rows]
+        auc = roc_auc_score(
+            [row["outcome"] == "yes" for row in rows], np.hstack([numbers, codes]) @ (weight[1] - weight[0])
+        )
+        assert site.figures.performance.metrics["auc"].model.value == pytest.approx(auc, abs=5e-4)
+    assert "cannot tell whether their patients trained it" in results.notes[0]
+
+
+def test_planted_values_are_in_no_byte_that_leaves(finished):
+    """STUDY-17."""
+    files = [path for name in ("relapse", "external") for path in (finished.folder / name).rglob("*") if path.is_file()]
+    published = finished.read_board() + b"".join(path.read_bytes() for path in files)
+    assert b"gout" in finished.read_board()
+    assert not re.search(rb"kuru|98\.76543", published)
+
+
+def test_the_log_has_every_record_and_who_approved(finished, capsys):
+    """STUDY-22."""
+    logs = {name: list(read_entries(site.files.read(AUDIT_LOG))) for name, site in finished.items()}
+    logged = {bytes.fromhex(each.id) for log in logs.values() for each in log if each.event == "published"}
+    assert logged == finished["north"].link.board.seen
+    assert [
+        (each.study, each.author, each.summary) for each in logs["south"] if each.summary in ("approve", "consent")
+    ] == [
+        ("relapse", "standing consent", "consent"),
+        ("external", getpass.getuser(), "approve"),
+        ("external", "a steward's approval", "consent"),
+    ]
+    assert main(["site", "log", "--study", "relapse", "--content", "--dir", str(finished["south"].root)]) == 0
+    assert '"patients": 200' in capsys.readouterr().out
+
+
+def test_one_changed_digit_fails(finished, tmp_path):
+    """STUDY-21."""
+    folder = shutil.copytree(finished.folder / "external", tmp_path / "copy")
+    path = folder / "reports" / "south.json"
+    text = path.read_text()
+    for match in list(re.finditer(r"\d\b", text))[::3]:
+        path.write_text(f"{text[: match.start()]}{(int(match[0]) + 1) % 10}{text[match.end() :]}")
+        with pytest.raises(VerificationError, match="south"):
+            verify_export(folder)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda folder: replace_text(folder / "results.html", ">500<", ">501<"),
+        lambda folder: (folder / "reports/west.json").unlink(),
+        lambda folder: shutil.copy(folder / "reports/east.json", folder / "reports/west.json"),
+        lambda folder: shutil.copy(folder / "../external/reports/west.json", folder / "reports"),
+        lambda folder: replace_text(folder / "statuses/west.json", "finished", "withdrawn"),
+        lambda folder: (folder / "reports/west.json").write_text("[]"),
+    ],
+)
+def test_invalid_folder(finished, tmp_path, change):
+    """STUDY-21."""
+    for name in ("relapse", "external"):
+        shutil.copytree(finished.folder / name, tmp_path / name)
+    change(tmp_path / "relapse")
+    assert main(["verify", str(tmp_path / "relapse")]) == 3
+
+
+def test_verify_names_the_signers_and_needs_the_right_federation(finished, capsys):
+    command = ["verify", str(finished.folder / "relapse"), "--federation"]
+    assert main([*command, finished.federation.id.hex()]) == 0
+    assert re.search("reports signed by +east, north, south, west", capsys.readouterr().out)
+    assert main([*command, "00" * 32]) == 3
+
+
+@pytest.mark.parametrize(
+    ("spoil", "answer", "words"),
+    [
+        (lambda path: replace_text(path, "level", "Level"), "columns", "'Level'"),
+        (lambda path: replace_text(path, "yes", "sure"), "codes", "'sure'"),
+        (lambda path: write_table(path, 5, is_planted=False), "size", "train on 3 patients"),
+        (lambda path: replace_text(path, "gout", "M10"), "", "codes: patients.csv has 'M10'"),
+        (lambda path: write_table(path, 600, is_planted=False, unit=88.4), "", "units: "),
+    ],
+)
+def test_a_check_tells_the_steward_the_details_and_others_one_word(sites, spoil, answer, words):
+    """STUDY-18."""
+    south = sites["south"]
+    spoil(write_table(south.runner.table, 600))
+    propose(sites, is_training=True)
+    assert sites["north"].get_answer() == "consented"
+    assert sites["north"].get_answer(site="south") == (
+        f"declined: its check failed ({answer})" if answer else "waiting"
+    )
+    assert any(words in item.message for item in examine_site(south.overview, sites.now_s))
+    assert words.encode() not in sites.read_board()
+
+
+@pytest.mark.parametrize(
+    ("topic", "code", "policy"),
+    [
+        ("packages", "import no_such_package", ""),
+        ("device", "", "environment: {FLOBC_DEVICE: abacus}"),
+        ("training", "task.train = lambda *_: 1 / 0", ""),
+    ],
+)
+def test_approved_code_is_tried_before_the_consent(sites, topic, code, policy):
+    """STUDY-18."""
+    source = sites.folder / f"failing_{topic}.py"
+    source.write_text(f"{EXAMPLE}\nimport os\nif os.getcwd().endswith('code'):\n    {code or 'pass'}\n")
+    south = sites["south"]
+    south.directory.policy.write_text(south.directory.policy.read_text() + policy)
+    terms = Terms("relapse", "Try", "patients", sites.now_s + 1000)
+    assert sites["north"].ask(build_proposal(sites.federation.newest, terms, str(source), {}, Sample())) == ""
+    assert not south.runner.checked
+    sys.modules.pop(source.stem, None)
+    south.ask(Approve(south.get_view().digest))
+    assert (south.get_view().check.error.topic, south.get_view().waits_for) == (topic, "steward")
+
+
+def test_a_steward_mends_a_column_and_approves(sites):
+    south = sites["south"]
+    south.set_policy()
+    replace_text(south.runner.table, "level", "Level")
+    digest = propose(sites)
+    south.ask(Approve(digest))
+    assert (south.get_answer(), south.get_view().check.error.topic) == ("waiting", "columns")
+    replace_text(south.runner.table, "Level", "level")
+    south.ask(Approve(digest))
+    assert south.get_view().reported == NAMES
+
+
+def test_a_large_model_comes_from_the_sites_own_folder(sites, earlier):
+    """STUDY-19."""
+    south = sites["south"]
+    digest = propose(sites, origin=replace(load_origin(earlier, b""), vector=b""), sites=("south",))
+    south.ask(Approve(digest))
+    assert south.get_view().check.error.topic == "model"
+    shutil.copytree(earlier, south.root / "models" / "earlier")
+    south.ask(Approve(digest))
+    assert sites["north"].get_view().reported == ("south",)
+
+
+def test_a_site_that_is_killed_while_it_measures_leaves_a_gap_and_resumes(sites):
+    """STUDY-21."""
+    south = sites["south"]
+    sites["west"].set_policy()
+    digest = propose(sites)
+    south.runner.check = None
+    south.start()
+    assert "only its proposer" in sites["east"].ask(StartNow(digest))
+    assert sites["north"].ask(StartNow(digest)) == ""
+    gaps = {site.name: site.gap for site in verify_export(export(sites)).results.sites if site.figures is None}
+    assert gaps == {"south": "has not reported", "west": "took no part"}
+    assert south.runner.jobs
+    south.start()
+    south.runner.check = PASSED
+    sites.settle()
+    sites.replace_board([])
+    assert sites["north"].get_view().reported == NAMES[:3], "the reports outlast the board"
+
+
+def test_changed_data_is_reported_only_after_another_approval(sites):
+    """STUDY-18."""
+    south = sites["south"]
+    sites["west"].set_policy()
+    digest = propose(sites)
+    write_table(south.runner.table, 230)
+    sites.settle(after_s=FRESH_S + 1)
+    sites["west"].ask(Approve(digest))
+    assert (south.get_view().awaited, south.get_view().waits_for) == (("south",), "steward")
+    assert "patients has changed" in south.overview.problems[0]
+    south.ask(Approve(digest))
+    assert b'"patients":230' in sites.read_board()
+    assert not south.overview.problems
