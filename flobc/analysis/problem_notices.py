@@ -68,6 +68,8 @@ _LEFT_OUT = {
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
     "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
     "rule": "the aggregation rule drops updates that differ from the majority",
+    "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Mend what keeps the "
+    "other updates out, or train with more sites or a lower minimum",
 }
 _SMALL = {
     "clipped": "they are much longer than the others and are shortened. This also happens to an honest site once the "
@@ -94,6 +96,7 @@ _ADVICE = {
     "duplicate": "Check the data of {}, whose updates are copies of others.",
     "too_long": "Check the scale of the data of {}, whose updates are left out as too long.",
     "rule": "Check the data of {}, whose updates the aggregation rule leaves out.",
+    "too_few": "Mend the trainers that are rejected, because the updates of {} alone are too few for a step.",
     "clipped": "Check the scale of the data of {}, whose updates are shortened.",
     "stale": "Find a faster machine for {}, whose updates arrive late.",
     "reweighted": "Check the data of {}, whose updates differ from the majority.",
@@ -234,13 +237,13 @@ def decode_symptoms(text: str) -> BlockSymptoms:
 
 
 def _explain_exclusion(item: Decision) -> str | None:
-    """Return why an update has no share, or None if the cause is not with its trainer."""
+    """Return why an update has no share, or None if that needs no notice about its trainer."""
     if item.reason in (Reason.LOW_SCORE, Reason.LOW_TRUST):
         return "harm"
     if item.reason is Reason.FAULT:
         return "too_long" if item.fault is Fault.NORM_BOUND else "fault"
-    if item.reason is Reason.DUPLICATE:
-        return "duplicate"
+    if item.reason in (Reason.DUPLICATE, Reason.TOO_FEW):
+        return item.reason.name.lower()
     return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(item.treatment)
 
 

@@ -27,6 +27,7 @@ _REASONS = {
     Reason.DUPLICATE: "identical to another update",
     Reason.LOW_TRUST: "rejected for low trust",
     Reason.BACKSTOP: "left out by the backstop",
+    Reason.TOO_FEW: "left out, because too few updates were usable",
 }
 _TREATMENTS = {
     Treatment.UNUSED: "has no weight",

@@ -48,6 +48,8 @@ class Reason(enum.IntEnum):
     """The trainer's earlier updates did harm. This one was scored, so that its trust can return (JOINT-2)."""
     BACKSTOP = 6
     """The update was accepted, but the block takes no step (JOINT-9)."""
+    TOO_FEW = 7
+    """The update was accepted, but too few others were, so a step would reveal it (ROUND-19)."""
 
 
 class Backstop(enum.IntEnum):
@@ -136,9 +138,14 @@ class Decision:
         return self.reason is Reason.ACCEPTED and self.weight > 0
 
     @property
+    def is_held_back(self) -> bool:
+        """Whether this update would have had a weight, but the block takes no step."""
+        return self.reason in (Reason.BACKSTOP, Reason.TOO_FEW)
+
+    @property
     def is_left_out(self) -> bool:
-        """Whether the votes accepted this update, but the aggregation rule or the backstop left it out."""
-        return self.reason is Reason.BACKSTOP or self.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG)
+        """Whether the votes accepted this update, but the aggregation rule left it out, or there is no step."""
+        return self.is_held_back or self.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG)
 
 
 @dataclasses.dataclass(frozen=True)

@@ -71,7 +71,9 @@ class SyncParams:
         maximum=_MAX_COUNT,
         read_if=(unless("sync", "bsp"), WITHOUT_NOISE),
     )
-    min_updates: int = declare(1, "smallest number of decided updates in a block", minimum=1, maximum=_MAX_COUNT)
+    min_updates: int = declare(
+        1, "fewest updates with which a round closes, and from which a step is made", minimum=1, maximum=_MAX_COUNT
+    )
     liveness_rounds: int = declare(
         5,
         "number of rounds that a trainer may miss and still be active; rounds wait for it only while it runs",

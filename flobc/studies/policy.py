@@ -20,6 +20,8 @@ from flobc.task_api.train_settings import decode_train_settings
 
 FEWEST_EXAMPLES = 256
 """An update from few examples reveals them (`flobc docs leakage`). The default training takes just as many."""
+MEAN = "weighted_mean"
+"""The only aggregation rule that uses all updates. Others may make a step from a single site's."""
 FEWEST_VALIDATORS = 2
 """The default minimum, because a single validator decides alone."""
 
@@ -62,6 +64,7 @@ class Rule(FileModel):
         return (
             params.payloads == "encrypted"
             and not proposal.keep_updates
+            and params.aggregation.rule == MEAN
             # With one huge size, a site would control the model, and the public models would reveal its updates.
             and proposal.sizes == study.approved_sizes
             and params.weights.weight_by != "claims"

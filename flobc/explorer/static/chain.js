@@ -6,7 +6,7 @@ import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils
 
 const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguration"];
 
-const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop"];
+const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop", "too few"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
 const TREATMENTS = [
   "unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long", "undisclosed",
@@ -14,7 +14,7 @@ const TREATMENTS = [
 // The same words as in flobc/chain/summary.py, by reason, by treatment, and by level.
 const BY_REASON = [
   null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
-  "rejected for low trust", "left out by the backstop",
+  "rejected for low trust", "left out by the backstop", "left out, because too few updates were usable",
 ];
 const BY_TREATMENT = [
   "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
@@ -26,7 +26,8 @@ const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
 export const isScored = ({ reason }) => !["fault", "superseded", "duplicate"].includes(REASONS[reason]);
 
 export function describeOutcome({ reason, fault, treatment }) {
-  if (REASONS[reason] === "backstop" || treatment === "left out" || treatment === "too long") return "left out";
+  const isHeldBack = ["backstop", "too few"].includes(REASONS[reason]);
+  if (isHeldBack || treatment === "left out" || treatment === "too long") return "left out";
   return REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason];
 }
 

@@ -304,10 +304,19 @@ def _combine_metric(state: ChainState) -> int | None:
     return combine_metric(state.genesis.metric, reported, get_fault_tolerance(len(state.validators)))
 
 
+def _hold_back_few(state: ChainState, body: Body) -> Body:
+    """Return the body without a step if fewer than ``min_updates`` updates would make it (ROUND-19)."""
+    if sum(item.is_aggregated and item.clip > 0 for item in body.decisions) >= state.params.sync.min_updates:
+        return body
+    unused = (replace(item, reason=Reason.TOO_FEW, weight=0) if item.is_aggregated else item for item in body.decisions)
+    return replace(body, decisions=tuple(unused))
+
+
 def _close(
     state: ChainState, closing: Closing, body: Body, evidence: Mapping[int, int], backstop: Backstop
 ) -> ChainState:
     core = state.core
+    body = _hold_back_few(state, body)
     decisions = body.decisions
     reports = [report for _, report in sorted(core.reports.items())]
     loss = compute_lower_median([report.loss for report in reports]) if reports else None

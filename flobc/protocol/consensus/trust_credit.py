@@ -36,7 +36,7 @@ def credit_round(state: ChainState, decisions: Sequence[Decision], evidence: Map
             discount=item.discount,
             fault=item.reason is Reason.FAULT and item.fault is not Fault.NORM_BOUND,
             accepted=not item.is_rejected,
-            used=item.weight > 0 or item.reason is Reason.BACKSTOP,
+            used=item.weight > 0 or item.is_held_back,
             evidence=evidence.get(index, -MAX_EVIDENCE if item.is_rejected else PPM),
         )
         for index, item in enumerate(decisions)

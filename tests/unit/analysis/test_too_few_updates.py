@@ -1,0 +1,29 @@
+"""No step is made from fewer updates than the minimum, and the chain says so."""
+
+import pytest
+
+from flobc import simulate
+from flobc.analysis.problem_notices import NoticeWatch
+from flobc.chain.readers import open_chain
+from flobc.chain.verification import verify_chain
+
+
+@pytest.mark.parametrize(("scoring", "attack"), [("joint", "nan"), ("alone", "sign_flip"), ("none", "nan")])
+@pytest.mark.parametrize(("minimum", "used"), [(3, 3), (4, 0)])
+def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, used):
+    """ROUND-19."""
+    run = {
+        "task": "examples.numpy_task:task",
+        "trainers": 4,
+        "validators": 1,
+        "scoring": scoring,
+        "min_updates": minimum,
+    }
+    simulate({"run": run, "attacks": {"trainers": [f"{attack}@25%"]}}, rounds=3, workers=1, directory=tmp_path / "run")
+    reader = open_chain(tmp_path / "run")
+    blocks = [reader.block(height) for height in (1, 2, 3)]
+    assert sum(item.share > 0 for item in blocks[0].body.decisions) == used
+    assert (blocks[-1].header.model == reader.genesis.initial_model) == (not used)
+    causes = {notice.cause for notice in NoticeWatch(reader.genesis.params, blocks).list_notices()}
+    assert ("too_few" in causes) == (not used)
+    assert len(verify_chain(reader, full=True).recomputed) == 3
