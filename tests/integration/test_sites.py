@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.kafka import KafkaTopic
+from flobc.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.certificates import build_authority
 from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites
@@ -39,7 +40,7 @@ def can_read(path):
 
 class Probing(SoftmaxRegression):
     def load(self, source):
-        self.gate = source.directory / "gate"
+        self.gate = source.directory / ".gate"  # a hidden file does not change the data set
         others = [str(path) for path in pathlib.Path("/proc").glob("[0-9]*/environ")]
         seen = {{
             "own data": can_read(source.directory / "rows.txt"),
@@ -47,7 +48,7 @@ class Probing(SoftmaxRegression):
             "can write data": os.access(source.directory, os.W_OK),
             "variables": [path for path in others if can_read(path) and b"SITE_ONLY" in open(path, "rb").read()],
         }}
-        if os.path.exists("/study/input"):  # the researcher's command loads the task too
+        if os.path.exists("/study/input/plan.json"):  # the researcher's command and the check load the task too
             proxy = HttpProxy.from_url(os.environ["https_proxy"])
             seen["connects directly"] = can_connect(socket.create_connection, ("127.0.0.1", {port}))
             seen["connects by proxy"] = can_connect(proxy.connect, "127.0.0.1:{port}")
@@ -115,7 +116,7 @@ def read_probes(log: Path):
 
 
 def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, other_server):
-    """STUDY-7, STUDY-8."""
+    """STUDY-7, STUDY-8, STUDY-18."""
     sites, kafka, identifier, port = federation
     folder = sites.folder
     private = [f"{name}/{file}" for name in SITES for file in ("secrets.json", "state.json")]
@@ -163,17 +164,24 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
         record = genuine[0].value
         for garbage in (b"garbage", record, record[:-1] + bytes([record[-1] ^ 1]), bytes(1_000_001)):
             board.append(b"", garbage).result()
+    (folder / "data/south/patients/rows.txt").write_text("other patients")
     sites.start("south")
     assert json.loads((folder / "south" / "state.json").read_text()) == before
     assert sites.read("south").ignored == {"malformed": 1, "replayed": 1, "forged": 1, "oversized": 1}
-    wait_until(lambda: sites.read("south").problems, "The refusal of the resumed study")
-    assert "1 forged" in sites.run("flobc doctor --dir south", code=1)
+    sites.wait_for("south", "probe", lambda view: view.waits_for == "steward")
+    assert re.search(r"(?s)patients has\s+changed.*1 forged", sites.run("flobc doctor --dir south", code=1))
+    sites.run(f"flobc study approve probe --digest {digest} --dir south")
 
     for name in SITES:
-        (folder / "data" / name / "patients" / "gate").touch()
+        (folder / "data" / name / "patients" / ".gate").touch()
     sites.run("flobc study export probe --out probe --wait --dir south")
     report = sites.ask(f"flobc verify probe/model --federation {identifier}")
-    assert {trainer["name"]: trainer["rounds"] for trainer in report["trainers"]} == dict.fromkeys(SITES, 5)
+    assert {trainer["name"]: trainer["rounds"] for trainer in report["trainers"]} == dict.fromkeys(
+        SITES, report["height"]
+    )
+    results = verify_export(folder / "probe", bytes.fromhex(identifier)).results
+    assert [site.name for site in results.sites if site.figures.performance] == list(SITES)
+    assert [site.name for site in results.sites if site.may_have_trained] == ["south"]
     assert sites.ask("flobc verify probe/chain.flobc.zip")["height"] == 5
     wait_until(lambda: not (folder / "south" / "studies" / "probe").exists(), "The removal of the study's keys")
     assert not select.select([other_server], [], [], 0)[0], "the study's code has reached another server"
@@ -190,7 +198,12 @@ def test_a_budget_holds_across_studies(federation):
     sites.run(f"flobc study propose first {terms}")
     sites.run("flobc study export first --out first --wait --dir north")
     assert sites.wait_for("west", "first", lambda view: view.files).validators == ("north", "south")
-    assert sites.ask(f"flobc verify first/model --federation {identifier}")["epsilon"] == pytest.approx(3, abs=0.01)
+    assert [site.name for site in verify_export(sites.folder / "first").results.sites if site.figures is None] == [
+        "west"
+    ]
+    assert sites.ask(f"flobc verify first/chain.flobc.zip --federation {identifier}")["epsilon"] == pytest.approx(
+        3, abs=0.01
+    )
     assert sites.read("west").datasets["genomes"].spent == pytest.approx(3, abs=0.01)
 
     sites.run(f"flobc study propose second {terms}")
