@@ -15,8 +15,8 @@ import json
 import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Literal, get_args
+from dataclasses import asdict, dataclass, field
+from typing import Any, Literal, get_args
 
 from flobc.analysis.site_table import (
     SMALL_SHARE,
@@ -455,3 +455,8 @@ def describe_notice(notice: Notice, annotations: Annotations) -> dict[str, objec
     """Return a notice as JSON data."""
     keys = [key.hex() for key in notice.parties]
     return {"kind": notice.kind, "cause": notice.cause, "keys": keys, "message": notice.describe(annotations)}
+
+
+def describe_site_table(table: SiteTable | None) -> dict[str, Any] | None:
+    """Return the table of sites with its warnings as JSON data."""
+    return None if table is None else {**asdict(table), "warnings": list_site_warnings(table)}

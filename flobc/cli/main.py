@@ -30,9 +30,9 @@ import click
 from click.shell_completion import shell_complete
 
 from flobc.cli.commands.registry import COMPLETION_VARIABLE, program
-from flobc.cli.output import show_text
 from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
+from flobc.text.formatting import show_text
 from flobc.user_code.plugins import ALLOW_VARIABLE, allow_rules
 
 EXIT_USAGE = 2

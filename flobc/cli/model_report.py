@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
-from flobc.analysis.problem_notices import list_site_warnings
+from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.chain.verification import describe_span
-from flobc.cli.output import print_table, show_text
+from flobc.cli.output import print_table
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.params import PICO
-from flobc.text.formatting import show_count
+from flobc.text.formatting import show_count, show_text
 
 if TYPE_CHECKING:
     from flobc.model_export.proof import ModelReport
@@ -112,11 +112,6 @@ def show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
         yield "held out", _join(proposal.held_out)
     yield "validators", _join(list(study.validator_addresses))
     yield "settings", f"{show_count(proposal.rounds, 'round')}; {_escape(training)}"
-
-
-def describe_site_table(table: SiteTable | None) -> dict[str, Any] | None:
-    """Return the table of sites with its warnings as JSON data."""
-    return None if table is None else {**asdict(table), "warnings": list_site_warnings(table)}
 
 
 def print_site_table(table: SiteTable | None) -> None:

@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TextIO
 
+from flobc.text.formatting import show_text
+
 Fields = Iterable[tuple[str, object]]
 Table = tuple[Sequence[str], Iterable[Sequence[str]]]
 """The column titles of a table, and its rows."""
@@ -103,14 +105,6 @@ def print_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     widths = [max(len(line[column]) for line in lines) for column in range(len(titles))]
     for line in lines:
         print("  ".join(f"{cell:<{width}}" for cell, width in zip(line, widths, strict=True)).rstrip())
-
-
-def show_text(text: str) -> str:
-    """Return a text as one line without control characters.
-
-    Names in a chain or a file can come from attackers. With control characters, they could forge output.
-    """
-    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 def show_share(value: float | None) -> str:

@@ -29,14 +29,14 @@ from rich.text import Text
 
 from flobc.chain.round_observers import Observer, RoundReport, TestReport, list_curves
 from flobc.chain.summary import BACKSTOPS, TrainerSummary
-from flobc.cli.output import BLOCK_LEGEND, Console, describe_row, is_plain, list_block_titles, show_share, show_text
+from flobc.cli.output import BLOCK_LEGEND, Console, describe_row, is_plain, list_block_titles, show_share
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.experiments.callbacks import TrialObserver
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.traffic import compute_traffic
-from flobc.text.formatting import show_count
+from flobc.text.formatting import show_count, show_text
 
 if TYPE_CHECKING:
     from flobc.experiments.trials import ResourceUsage, Trial  # loads torch

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
-from flobc.cli.output import Console, print_fields, show_text
+from flobc.cli.output import Console, print_fields
 from flobc.cli.run_options import (
     NOT_FOR_SYSTEMS,
     SERVICE_PARAMETERS,
@@ -19,23 +19,7 @@ from flobc.cli.run_options import (
     parameter_options,
 )
 from flobc.cli.shared_options import NAME, SENTENCE
-from flobc.cli.site_location import (
-    SiteLocation,
-    ask_site,
-    copy_results,
-    find_study,
-    read_running,
-    read_study,
-    site_options,
-)
-from flobc.cli.study_review import (
-    compute_review_digest,
-    describe_views,
-    list_sources,
-    show_design,
-    show_figures,
-    show_weights,
-)
+from flobc.cli.site_location import SiteLocation, ask_site, find_study, read_running, site_options
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, text, whole
 from flobc.data.task_uri import TaskUri
@@ -48,9 +32,19 @@ from flobc.site.earlier_model import Origin, load_origin
 from flobc.site.overview import Overview
 from flobc.site.proposal_disclosure import Sample, find_sample
 from flobc.site.proposing import Terms, build_proposal, build_series, preview_figures
+from flobc.site.public_files import copy_results, read_study
+from flobc.site.review import (
+    compute_review_digest,
+    describe_views,
+    list_sources,
+    show_design,
+    show_figures,
+    show_weights,
+)
 from flobc.studies.board import MAX_OPEN_PROPOSALS
 from flobc.studies.documents import explaining, validate_names, validate_text
 from flobc.studies.records import Proposal
+from flobc.text.formatting import show_text
 
 _WEEK_MS = 7 * 24 * 3_600_000
 _BY_MEMBERS = "the sites that consent are the members; leave it out, or choose them with --sites"

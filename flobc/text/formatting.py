@@ -37,3 +37,11 @@ def show_size(size: float) -> str:
         size = size / 1024
         exponent = exponent + 1
     return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"
+
+
+def show_text(text: str) -> str:
+    """Return a text as one line without control characters.
+
+    Names in a chain or a file can come from attackers. With control characters, they could forge output.
+    """
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)

@@ -42,7 +42,6 @@ from flobc.cli.output import (
     print_table,
     show_share,
     show_steps,
-    show_text,
 )
 from flobc.cli.run_directories import check_parent_folder
 from flobc.cli.shared_options import (
@@ -62,6 +61,7 @@ from flobc.extras import require_extras
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.studies.chain_study import find_study, read_annotations
+from flobc.text.formatting import show_text
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader

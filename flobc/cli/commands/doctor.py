@@ -12,16 +12,18 @@ import click
 
 from flobc.cli.chain_location import read_genesis
 from flobc.cli.click_extensions import command, option
-from flobc.cli.output import Console, show_text
+from flobc.cli.output import Console
 from flobc.cli.release_location import ReleaseLocation
 from flobc.cli.shared_options import genesis_option, kafka_option, ledger_option, redis_option, system_option
-from flobc.cli.site_location import SiteLocation, read_overview, site_release_options
+from flobc.cli.site_location import SiteLocation, site_release_options
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
 from flobc.runtime.settings import split_addresses
 from flobc.site.directory import SECRETS
 from flobc.site.doctor_checks import examine_site
+from flobc.site.public_files import read_overview
+from flobc.text.formatting import show_text
 
 EXIT_PROBLEM = 1
 

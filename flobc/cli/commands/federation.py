@@ -15,8 +15,7 @@ from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console, Table
 from flobc.cli.release_location import ReleaseLocation
 from flobc.cli.shared_options import FILE, NAME
-from flobc.cli.site_location import SiteLocation, ask_site, read_overview, read_running, site_options
-from flobc.cli.study_review import SHORT_DIGEST, SHORT_DIGITS
+from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.protocol.encoding import compute_digest
@@ -24,6 +23,8 @@ from flobc.protocol.quorum import get_quorum
 from flobc.site.dataset_sizes import show_shares
 from flobc.site.directory import load_document
 from flobc.site.overview import Overview, PendingChange
+from flobc.site.public_files import read_overview
+from flobc.site.review import SHORT_DIGEST, SHORT_DIGITS
 from flobc.studies.documents import encode_document, explaining
 from flobc.studies.federation import (
     Card,

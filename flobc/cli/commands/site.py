@@ -14,7 +14,7 @@ import click
 from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
 from flobc.cli.shared_options import ADDRESS, DIR, NAME
-from flobc.cli.site_location import SiteLocation, ask_site, read_overview, read_running, site_options
+from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
 from flobc.config.value_types import NO_SIZES, choice, digest, expand_path, path, text, whole
 from flobc.errors import UsageError
 from flobc.site.audit_log import AUDIT_LOG, read_entries
@@ -28,6 +28,7 @@ from flobc.site.directory import (
     load_document,
     save_card,
 )
+from flobc.site.public_files import read_overview
 from flobc.site.requests import RestoreAccount
 from flobc.studies.documents import explaining
 from flobc.studies.federation import Card, validate_card

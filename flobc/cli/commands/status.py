@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.analysis.absences import Attendance, read_attendance
-from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice, list_sentences
+from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice, describe_site_table, list_sentences
 from flobc.analysis.site_table import SiteTable
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
@@ -19,7 +19,7 @@ from flobc.chain.run_directory import find_holder, is_run_directory, load_settin
 from flobc.chain.summary import read_figures
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
-from flobc.cli.model_report import describe_site_table, print_site_figures
+from flobc.cli.model_report import print_site_figures
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import compute_header_digest

@@ -16,31 +16,13 @@ from flobc.cli.site_location import (
     SiteLocation,
     ask_site,
     await_site,
-    copy_results,
     find_studies,
     find_study,
     leave_request,
-    read_outcome_proof,
-    read_overview,
     read_running,
-    read_study,
     site_options,
 )
 from flobc.cli.study_proposal import propose
-from flobc.cli.study_review import (
-    SHORT_DIGEST,
-    SHORT_DIGITS,
-    Review,
-    compute_review_digest,
-    describe_review,
-    describe_views,
-    list_sources,
-    show_check,
-    show_code,
-    show_figures,
-    show_progress,
-    show_terms,
-)
 from flobc.data.party_files import new_directory, require_new
 from flobc.errors import DataError, UsageError
 from flobc.model_export.folder import FOLDS
@@ -48,10 +30,25 @@ from flobc.ports.sites import SiteClient
 from flobc.site.dataset_sizes import compare_with_data
 from flobc.site.directory import MODEL
 from flobc.site.overview import Overview, StudyView
+from flobc.site.public_files import copy_results, read_outcome_proof, read_overview, read_study
 from flobc.site.requests import Approve, Cancel, CheckAgain, Decline, StartNow
+from flobc.site.review import (
+    SHORT_DIGEST,
+    SHORT_DIGITS,
+    Review,
+    compute_review_digest,
+    describe_review,
+    describe_views,
+    list_sources,
+    read_review,
+    show_check,
+    show_code,
+    show_figures,
+    show_progress,
+    show_terms,
+)
 from flobc.studies.disclosure import describe_misfit
 from flobc.studies.documents import explaining, validate_text
-from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import Stop
 
 
@@ -82,7 +79,7 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
         if name is None:
             _print_studies(overview, console)
             return
-        reviews = [_read_review(client, overview, view) for view in views]
+        reviews = [read_review(client, overview, view) for view in views]
     digest = compute_review_digest(views).hex()
     if console.json:
         described = list(map(describe_review, reviews))
@@ -96,22 +93,6 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
 def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:
     for sentence in compare_with_data(location.root, overview):
         console.warn(sentence)
-
-
-def _read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:
-    proposed = read_study(client, overview, view)
-    earlier = overview.studies[: overview.studies.index(view)]
-    approved = [read_study(client, overview, other) for other in earlier if other.is_reviewed]
-    # A difference helps only if it is from the same task, and an approval holds only for its data set.
-    alike = [other for other in approved if other.proposal.dataset == view.dataset and _is_alike(other, proposed)]
-    return Review(overview, view, proposed, alike[-1] if alike else None)
-
-
-def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:
-    files = first.proposal.files.keys()
-    if files or second.proposal.files:
-        return bool(files & second.proposal.files.keys())
-    return first.proposal.kind == second.proposal.kind
 
 
 def _select_open(overview: Overview, views: list[StudyView], cannot: str) -> list[StudyView]:
@@ -225,7 +206,7 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
         chosen = _select_open(overview, views, "cannot consent to")
         _warn_of_sizes(location, overview, console)
         if digest is None:
-            _confirm(name, [_read_review(client, overview, view) for view in chosen], console)
+            _confirm(name, [read_review(client, overview, view) for view in chosen], console)
         elif not compute_review_digest(views).hex().startswith(digest):
             raise UsageError(f"The study {name} now has another digest; review it with: flobc study show {name}")
         for view in chosen:

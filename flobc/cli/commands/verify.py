@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.analysis.problem_notices import describe_site_table
 from flobc.analysis.site_table import SiteTotals
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
@@ -22,7 +23,6 @@ from flobc.cli.chain_location import ChainLocation, chain_argument, reader_optio
 from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.model_report import (
     describe_model_report,
-    describe_site_table,
     describe_study,
     list_model_warnings,
     print_site_table,

@@ -14,14 +14,13 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any
 
-from flobc.analysis.problem_notices import list_site_warnings
-from flobc.cli.model_report import describe_site_table
-from flobc.cli.output import show_text
+from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import UsageError
+from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.params import PICO
@@ -29,12 +28,13 @@ from flobc.protocol.quorum import get_fault_tolerance
 from flobc.results.figures import SiteFigures
 from flobc.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.site.overview import DatasetView, Overview, StudyView
+from flobc.site.public_files import read_study
 from flobc.studies.consent import compute_trainer_budget
 from flobc.studies.policy import FEWEST_EXAMPLES
 from flobc.studies.proposals import SCHEMA, ProposedStudy, find_options
 from flobc.studies.records import Proposal
 from flobc.task_api.train_settings import decode_train_settings
-from flobc.text.formatting import show_count
+from flobc.text.formatting import show_count, show_text
 from flobc.user_code.importing import REQUIREMENTS
 
 SHORT_DIGITS = 32
@@ -431,3 +431,20 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     examples = (training.steps or 0) * training.batch_size
     if not proposal.genesis.params.privacy.noise and 0 < examples < FEWEST_EXAMPLES:
         yield f"an update is learnt from only {show_count(examples, 'example')}, so validators may reconstruct them"
+
+
+def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:
+    """Return a study with the approved one that it resembles. **Raises** FlobcError."""
+    proposed = read_study(client, overview, view)
+    earlier = overview.studies[: overview.studies.index(view)]
+    approved = [read_study(client, overview, other) for other in earlier if other.is_reviewed]
+    # A difference helps only if it is from the same task, and an approval holds only for its data set.
+    alike = [other for other in approved if other.proposal.dataset == view.dataset and _is_alike(other, proposed)]
+    return Review(overview, view, proposed, alike[-1] if alike else None)
+
+
+def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:
+    files = first.proposal.files.keys()
+    if files or second.proposal.files:
+        return bool(files & second.proposal.files.keys())
+    return first.proposal.kind == second.proposal.kind

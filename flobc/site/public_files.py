@@ -1,0 +1,57 @@
+"""Read what a site shows to its commands and to the steward's page."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pydantic import ValidationError
+
+from flobc.data.task_uri import is_inside
+from flobc.errors import DataError, RemoteProtocolError
+from flobc.ports.sites import SiteClient
+from flobc.protocol.encoding import decode
+from flobc.site.directory import RESULTS
+from flobc.site.overview import OUTCOMES, OVERVIEW, PROPOSALS, Overview, StudyView
+from flobc.studies.proposals import ProposedStudy, read_proposal
+from flobc.studies.records import BoardRecord
+from flobc.studies.reports import OutcomeProof
+
+
+def read_overview(client: SiteClient) -> Overview:
+    """Return what the site last reported. **Raises** DataError if it has never run."""
+    data = client.read(OVERVIEW)
+    if data is None:
+        raise DataError("No site has run here; name yours with --dir or --release, and start it with: flobc site run")
+    try:
+        return Overview.model_validate_json(data)
+    except ValidationError as error:
+        raise DataError(f"The site's {OVERVIEW} cannot be read; use the same version of FLoBC as the site.") from error
+
+
+def read_outcome_proof(client: SiteClient, study: StudyView) -> OutcomeProof | None:
+    """Return the unchecked records about a study's end, or None if it has not started. **Raises** DataError."""
+    data = client.read(f"{OUTCOMES}/{study.digest.hex()}")
+    try:
+        return None if data is None else decode(OutcomeProof, data)
+    except RemoteProtocolError as error:
+        raise DataError(f"The site's copy of the reports of {study.name} is damaged; start the site again.") from error
+
+
+def copy_results(client: SiteClient, study: StudyView, folder: Path) -> None:
+    """Copy the site's model and chain of a study, if it has them. **Raises** FlobcError."""
+    for file in study.files:
+        if not is_inside(file):
+            raise DataError(f"The site names the file {file!r}, which lies outside the study's results.")
+        (folder / file).parent.mkdir(parents=True, exist_ok=True)
+        client.copy(f"{RESULTS}/{study.name}/{file}", folder / file)
+
+
+def read_study(client: SiteClient, overview: Overview, study: StudyView) -> ProposedStudy:
+    """Return a study's proposal, checked against its digest. **Raises** DataError."""
+    try:
+        record = decode(BoardRecord, client.read(f"{PROPOSALS}/{study.digest.hex()}") or b"")
+    except RemoteProtocolError as error:
+        raise DataError(f"The site's copy of the proposal {study.name} is damaged; delete it there.") from error
+    if record.digest != study.digest:
+        raise DataError(f"The site's copy of the proposal {study.name} has another digest; delete it there.")
+    return read_proposal(overview.federation, record)
