@@ -115,10 +115,11 @@ def find_studies(overview: Overview, name: str) -> list[StudyView]:
 def await_site(client: SiteClient, describe_wait: Callable[[Overview], str], say: Callable[[str], None]) -> Overview:
     """Return the overview once there is nothing to wait for, and ``say`` each new reason. **Raises** UsageError."""
     overview = read_overview(client)
-    said = ""
+    said = set()
     while reason := describe_wait(overview):
-        if reason != said:
-            say(said := reason)
+        if reason not in said and overview.is_running(int(time.time())):
+            said.add(reason)
+            say(reason)
         time.sleep(_POLL_S)
         overview = read_running(client)
     return overview
@@ -141,6 +142,8 @@ def ask_site(client: SiteClient, request: Request) -> Overview:
     until_s = time.monotonic() + _ANSWER_S
     try:
         while name not in (overview := read_overview(client)).answers[queue]:
+            if client.has_ended():
+                raise UsageError(f"The site {overview.name} has ended before it answered; {_START}")
             if time.monotonic() > until_s:
                 raise TransientError("The site does not answer; check it with flobc doctor and flobc study show.", 0.0)
             time.sleep(_POLL_S)

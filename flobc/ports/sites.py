@@ -126,6 +126,9 @@ class SiteClient(Protocol):
     def read(self, name: str) -> bytes | None:
         """Return a file of the site's folder ``public``, such as ``overview.json``, or None if it does not exist."""
 
+    def has_ended(self) -> bool:
+        """Return whether the site's process is known to be gone, whatever its files say."""
+
     def copy(self, name: str, out: Path) -> None:
         """Copy a file of that folder, which may be large, to ``out``."""
 

@@ -28,8 +28,22 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
         yield CheckResult("warning", "sizes", sentence)
     if overview.changes:
         yield CheckResult("warning", "members", "a change waits for approvals.", "flobc federation show")
+    yield from _examine_members(overview)
     for study in overview.studies:
+        if offline := overview.describe_offline(study):
+            yield CheckResult("warning", f"study {study.name}", offline)
         yield from _examine_study(overview, study)
+
+
+def _examine_members(overview: Overview) -> Iterator[CheckResult]:
+    own = overview.get_presence(overview.name).software
+    for name, member in overview.members.items():
+        if member.state == "offline":
+            yield CheckResult("warning", "members", f"{name} is {member}; tell its operator.")
+        elif member.state == "online" and member.software != own:
+            yield CheckResult("warning", "members", f"{name} runs FLoBC {member.software}, and this site {own}.")
+    if online := [name for name, member in overview.members.items() if member.state == "online"]:
+        yield CheckResult("ok", "members", f"{len(online)} of {len(overview.members)} online: {', '.join(online)}")
 
 
 def _examine_study(overview: Overview, study: StudyView) -> Iterator[CheckResult]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from math import isfinite
 from typing import Literal
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
 
 from flobc.analysis.site_table import SiteTable
 from flobc.data.disclosure import FEWEST_PERSONS
@@ -28,6 +28,7 @@ from flobc.studies.consent import (
 )
 from flobc.studies.disclosure import release_figures
 from flobc.studies.federation import FederationFile, FederationVersion
+from flobc.studies.presence import MemberPresence
 from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import Kind, OtherVersion
@@ -125,6 +126,11 @@ class StudyView(_Model):
     awaited: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
 
+    @property
+    def has_changed_data(self) -> bool:
+        """Whether the study has started, and waits until a steward accepts or restores its data set."""
+        return self.waits_for == "steward" and self.stage != "proposed"
+
     def describe_stage(self) -> str:
         """Return the stage in a few words, with the round if this site knows it."""
         if self.stage == "running" and self.progress is not None and self.progress.height is not None:
@@ -156,6 +162,7 @@ class Overview(_Model):
     Attributes:
         time_s: When the site wrote this, in seconds since 1970, or 0 after it has stopped.
         has_board: Whether the site has read the board to its end.
+        members: Who is online, by name.
         obstacle: Why the site can consent to nothing at present.
         other_versions: The studies that this release cannot read.
         ignored: How many records of the board had each defect.
@@ -168,6 +175,7 @@ class Overview(_Model):
     time_s: int
     federation: FederationFile
     has_board: bool
+    members: dict[str, MemberPresence] = Field(default_factory=dict)
     slots: int
     obstacle: str | None
     datasets: dict[str, DatasetView]
@@ -181,6 +189,40 @@ class Overview(_Model):
     def is_running(self, now_s: int) -> bool:
         """Return whether the site has written this recently, and has not stopped since."""
         return now_s < self.time_s + _STALE_S
+
+    def get_presence(self, name: str) -> MemberPresence:
+        """Return whether a site is online, as far as this one knows."""
+        return self.members.get(name, MemberPresence())
+
+    def list_offline(self, names: Iterable[str]) -> list[str]:
+        """Return those of these sites that are offline. A former member counts too, as it has no heartbeats."""
+        members = {card.name for card in self.federation.newest.cards} | {self.name}
+        return [name for name in names if name not in members or self.get_presence(name).state == "offline"]
+
+    def describe_answer(self, study: StudyView, name: str) -> str:
+        """Return an invited site's answer, and whether it is online if the study still needs it."""
+        answer = study.sites[name]
+        if name == self.name or not (study.stage == "proposed" or name in study.awaited):
+            return str(answer)
+        presence = self.get_presence(name)
+        return f"{answer} ({'not known to be online' if presence.state == 'unknown' else presence})"
+
+    def describe_offline(self, study: StudyView) -> str:
+        """Return a sentence about the offline sites that a study waits for, with the remedy, or an empty text."""
+        if study.stage == "proposed":
+            if self.list_offline([study.proposer]):
+                return f"{study.name} cannot start while its proposer {study.proposer} is offline."
+            names = self.list_offline(name for name, answer in study.sites.items() if answer.state == "waiting")
+            remedy = f"Once enough sites consent, {study.proposer} can start it with: flobc study start {study.name}"
+        else:
+            names = self.list_offline(study.awaited if study.stage != "stopped" else ())
+            remedy = (
+                "Its results mark the gap; export them again later."
+                if study.reported
+                else f"If it does not continue, {study.proposer} can end it with: flobc study stop {study.name}"
+            )
+        verb = "is" if len(names) == 1 else "are"
+        return f"{study.name} lacks {', '.join(names)}, which {verb} offline. {remedy}" if names else ""
 
     def find_study(self, name: str) -> StudyView | None:
         """Return the study with this name to which the site is bound, or else the newest one, or None."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 from pydantic import ValidationError
@@ -23,9 +24,12 @@ def read_overview(client: SiteClient) -> Overview:
     if data is None:
         raise DataError("No site has run here; name yours with --dir or --release, and start it with: flobc site run")
     try:
-        return Overview.model_validate_json(data)
+        overview = Overview.model_validate_json(data)
     except ValidationError as error:
         raise DataError(f"The site's {OVERVIEW} cannot be read; use the same version of FLoBC as the site.") from error
+    if client.has_ended() or not overview.is_running(int(time.time())):
+        return overview.model_copy(update={"time_s": 0, "members": {}})
+    return overview
 
 
 def read_outcome_proof(client: SiteClient, study: StudyView) -> OutcomeProof | None:

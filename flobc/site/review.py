@@ -118,8 +118,10 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     if view.stage == "proposed":
         deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
-    for name, answer in view.sites.items():
-        yield f"site {name}", str(answer)
+    for name in view.sites:
+        yield f"site {name}", review.overview.describe_answer(view, name)
+    if offline := review.overview.describe_offline(view):
+        yield "offline", offline
     yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
     yield from show_design(proposal)
     if proposal.rounds:

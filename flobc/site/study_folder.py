@@ -89,6 +89,7 @@ class Progress(BaseModel):
         failure: Why the supervisor ends.
         site_table: The table of sites, at a recent block.
         has_other_data: Whether the supervisor ends because the data set is not the one in its plan.
+        is_stalled: Whether the next block is overdue.
     """
 
     height: int | None = None
@@ -98,6 +99,7 @@ class Progress(BaseModel):
     failure: str | None = None
     site_table: SiteTable | None = None
     has_other_data: bool = False
+    is_stalled: bool = False
 
 
 def get_node(work: Path, name: str) -> DetachedProcess:

@@ -191,7 +191,20 @@ class Report:
     figures: str
 
 
-RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change
+@dataclass(frozen=True)
+class Heartbeat:
+    """A site runs the release ``software``, and has ``heard`` these nonces. It has a topic of its own (STUDY-24).
+
+    ``time_s`` only orders the heartbeats of one site.
+    """
+
+    nonce: Digest
+    time_s: U64
+    software: str
+    heard: tuple[Digest, ...]
+
+
+RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change | Heartbeat
 Body = TypeVar("Body", bound=RecordBody)
 
 

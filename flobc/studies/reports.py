@@ -64,6 +64,11 @@ class Outcome:
         return tuple(name for name in self.study.consents if name not in self.statuses)
 
 
+def is_release(text: str) -> bool:
+    """Return whether another site's text can be shown as its release of FLoBC."""
+    return text.isprintable() and len(text) <= _MAX_SOFTWARE
+
+
 def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     """Return a site's report about this study. **Raises** IgnoredReportError."""
     card = study.proposed.version.find_card(record.site)
@@ -75,7 +80,7 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
     try:
         report = decode_body(Report, record)
         require(report.study == study.proposed.id and report.recomputed <= proposal.rounds, "it is of another study")
-        require(report.software.isprintable() and len(report.software) <= _MAX_SOFTWARE, "it names no release")
+        require(is_release(report.software), "it names no release")
         require(bool(report.figures) != bool(report.gap), "it needs either figures or a reason")
         require(not (report.is_external and card.name in study.trainers), "its site has trained")
         if report.figures:

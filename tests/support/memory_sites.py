@@ -20,8 +20,10 @@ from flobc.site.overview import Overview
 from flobc.site.requests import encode_request, get_queue
 from flobc.site.study_folder import PROGRESS, Progress
 from flobc.studies.federation import build_federation_file
+from flobc.studies.presence import HEARTBEAT_S, OFFLINE_S
 from flobc_site.board_link import BoardLink
 from flobc_site.job import Job
+from flobc_site.presence_link import PresenceLink
 from flobc_site.service import SiteService
 from tests.support.memory_topics import MemoryBroker
 from tests.support.studies import NAMES, PASSED, build_proposal
@@ -100,7 +102,13 @@ class MemorySite:
         self.runner.running.clear()
         self.runner.jobs.clear()
         self.link = BoardLink(lambda: self._sites.broker.open("board"), self._sites.federation)
-        ports = (self.link, self.runner, self.files)
+        self.presence = PresenceLink(
+            lambda: self._sites.broker.open("heartbeats"),
+            self.directory.load_secrets().identity,
+            self._sites.federation,
+            lambda: self._sites.now_s,
+        )
+        ports = (self.link, self.presence, self.runner, self.files)
         self.metrics = Metrics()
         self.service = SiteService(
             self.directory, self._sites.federation, KafkaAccess(kafka="kafka:9092"), ports, self.metrics
@@ -171,6 +179,7 @@ class MemorySites(dict):
         """Let each site take one step, and wait until all have read what that has published."""
         self._wait_for_links()
         for site in self.values():
+            site.presence.exchange(0)
             site.service.step(self.now_s)
         self._wait_for_links()
 
@@ -179,6 +188,15 @@ class MemorySites(dict):
         self.now_s += after_s
         for _ in range(8):
             self.step()
+
+    def lose(self, name):
+        """End a site, and let so much time pass that the others notice it. Return the site."""
+        site = self.pop(name)
+        site.stop()
+        for _ in range(OFFLINE_S // HEARTBEAT_S + 1):
+            self.now_s += HEARTBEAT_S
+            self.step()
+        return site
 
     def _wait_for_links(self):
         def is_current(link, records):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 from collections.abc import Iterator, Mapping
@@ -15,6 +16,21 @@ from flobc.ports.sites import Queue
 PUBLIC = "public"
 REQUESTS = "requests"
 _MAX_REQUEST_BYTES = 1 << 20
+_RUNNING = "running"
+
+
+@contextmanager
+def mark_running(root: Path) -> Iterator[None]:
+    """Context manager: hold the lock that ``has_ended`` tests, which even a killed site releases. **Raises** OSError.
+
+    The file is a new one, so a command that tests the old one cannot keep the site from starting.
+    """
+    path = root / PUBLIC / f".{_RUNNING}"
+    path.parent.mkdir(exist_ok=True)
+    with path.open("wb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        path.replace(path.with_name(_RUNNING))
+        yield
 
 
 class SiteFiles:
@@ -66,6 +82,15 @@ class SiteFiles:
         """See ``SiteClient``."""
         with _using(path := self._root / PUBLIC / name, "read"):
             return path.read_bytes() if path.exists() else None
+
+    def has_ended(self) -> bool:
+        """See ``SiteClient``."""
+        try:
+            with (self._root / PUBLIC / _RUNNING).open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:  # the site holds the lock, or this user cannot test it
+            return False
+        return True
 
     def copy(self, name: str, out: Path) -> None:
         """See ``SiteClient``."""

@@ -107,6 +107,9 @@ class _ReleaseClient:
         with self._connect() as connection:  # in one request, because the site may replace the file at any time
             return self._get(connection, f"/{quote(name)}")
 
+    def has_ended(self) -> bool:
+        return False  # the site's own process serves its files, so reading fails without it
+
     def copy(self, name: str, out: Path) -> None:
         partial = out.with_name(f".{out.name}.partial")
         try:

@@ -224,6 +224,17 @@ SITE = (
         "Epsilon that studies have spent or reserved on a data set; absent after a study without noise.",
         ("dataset",),
     ),
+    Metric(
+        "flobc_site_budget_spent_ratio", "Share of a data set's privacy budget that is spent or reserved.", ("dataset",)
+    ),
+    Metric(
+        "flobc_site_member_online", "1 if a member is online, 0 if it is offline; absent while unknown.", ("member",)
+    ),
+    Metric(
+        "flobc_site_study_condition",
+        "1 for each condition of a study here: waiting, check_failed, data_changed, reports_ignored or stalled.",
+        ("study", "condition"),
+    ),
 )
 CATALOGUE = SERVICE + CHAIN + LEARNING + GRPC + KAFKA + REDIS + STORES + EXPLORER + SITE
 """All metrics. ``docs/operate/monitoring.md`` lists them; dashboards and alerts can use no others."""

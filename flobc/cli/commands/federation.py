@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,7 @@ from flobc.studies.federation import (
     build_next_version,
     validate_federation,
 )
+from flobc.studies.presence import MemberPresence
 
 _KAFKA = text("an address such as sasl_ssl://HOST:PORT", metavar="ADDRESS")
 
@@ -94,7 +96,7 @@ def _read_authority(path: Path) -> str:
 @argument("file", FILE, required=False)
 @site_options
 def show(file: Path | None, location: SiteLocation, console: Console) -> None:
-    """Show the members, the sizes of their data sets, and the changes that wait for approvals.
+    """Show the members, who is online, the sizes of their data sets, and the changes that wait for approvals.
 
     With FILE, show a federation's file. Check its sizes before you run a site with its id, which approves them.
     """
@@ -104,7 +106,7 @@ def show(file: Path | None, location: SiteLocation, console: Console) -> None:
         known = load_document(FederationFile, file)
         with explaining(f"{file.name} cannot be used", "ask the founder for a copy"):
             validate_federation(known, known.id)
-        _print_federation(known, (), console)
+        _print_federation(known, (), {}, console)
         return
     with location.open() as client:
         overview = read_overview(client)
@@ -155,10 +157,12 @@ def approve(digest: str, location: SiteLocation, console: Console) -> None:
 
 
 def _print_members(overview: Overview, console: Console) -> None:
-    _print_federation(overview.federation, overview.changes, console)
+    _print_federation(overview.federation, overview.changes, overview.members, console)
 
 
-def _print_federation(known: FederationFile, pending: Iterable[PendingChange], console: Console) -> None:
+def _print_federation(
+    known: FederationFile, pending: Iterable[PendingChange], members: Mapping[str, MemberPresence], console: Console
+) -> None:
     current = known.newest
     changes = [_describe_change(current, item) for item in pending]
     data = {
@@ -171,10 +175,13 @@ def _print_federation(known: FederationFile, pending: Iterable[PendingChange], c
             for card in current.cards
         ],
         "sizes": _list_sizes(current),
+        "presence": {name: asdict(member) for name, member in members.items()},
         "changes": changes,
     }
     fields = [(name, data[name]) for name in ("name", "id", "version", "kafka")]
     fields += _show_sizes(current)
+    for name, member in members.items():
+        fields.append((f"site {name}", f"{member}, with FLoBC {member.software}" if member.software else str(member)))
     for item in changes:
         approvals = f"approved by {', '.join(item['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
         fields.append((f"change {item['digest'][:SHORT_DIGITS]}", f"{'; '.join(item['effects'])}; {approvals}"))

@@ -142,6 +142,7 @@ def _print_studies(overview: Overview, console: Console) -> None:
         fields.append(
             (f"data set {name}", f"{spent}; {budget}; {consent}; hides fewer than {dataset.min_patients} patients")
         )
+    fields += ((f"member {name}", str(overview.members[name])) for name in overview.list_offline(overview.members))
     if overview.obstacle is not None:
         fields.append(("no consent now", overview.obstacle))
     fields += ((f"study {other.name}", f"not shown, because {other}") for other in overview.other_versions)
@@ -320,7 +321,7 @@ def _end_study(name: str, kind: type[Cancel | Stop], reason: str, location: Site
 @study.command(example="study export relapse --out relapse --wait --dir south")
 @argument("name", NAME)
 @option("--out", DIR, "the new folder", required=True)
-@flag("--wait", "wait until every site that takes part has reported")
+@flag("--wait", "wait until every site that takes part has reported or is offline")
 @site_options
 def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Console) -> None:
     """Write the results of the study NAME: a page, its tables, the sites' signed reports, the model and the chain."""
@@ -345,7 +346,9 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
             if is_series:
                 write_page(results, root)
     for view in views:
-        if view.awaited:
+        if offline := overview.describe_offline(view):
+            console.warn(offline)
+        if len(view.awaited) > len(overview.list_offline(view.awaited)):
             console.warn(f"The results of {view.name} lack {', '.join(view.awaited)}; export them again later.")
     identifier = overview.federation.id.hex()
     model = str(out / MODEL) if (out / MODEL).exists() else None
@@ -358,16 +361,13 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
 
 
 def _describe_wait(overview: Overview, name: str) -> str:
+    """Return what the export waits for. Only what needs a person changes the sentence, so that few are printed."""
     for view in find_studies(overview, name):
-        if view.stage == "proposed":
-            waiting = [site for site, answer in view.sites.items() if answer.state == "waiting"]
-            return f"{view.name} waits for {', '.join(waiting) or 'its start'}."
-        if view.awaited and view.stage != "stopped":
-            return (
-                f"{view.name} waits for the report of {', '.join(view.awaited)}."
-                if view.reported
-                else f"{view.name} runs."
-            )
+        is_awaited = view.stage != "stopped" and len(view.awaited) > len(overview.list_offline(view.awaited))
+        if view.stage == "proposed" or is_awaited:
+            offline = "" if view.reported else overview.describe_offline(view)
+            usual = f"Waiting for the results of {name}; see how far it is with: flobc study show {name}"
+            return " ".join(filter(None, (*overview.problems, offline))) or usual
     return ""
 
 
@@ -375,6 +375,8 @@ def _require_results(overview: Overview, views: list[StudyView]) -> None:
     view = views[0]
     if any(each.reported and overview.name not in each.awaited for each in views):
         return
+    if not view.reported and (offline := overview.describe_offline(view)):
+        raise UsageError(f"There are no results yet, and {offline}")
     if view.stage in ("proposed", "running"):
         raise UsageError(f"The study {view.name} is {view.describe_stage()}; wait for its end with --wait.")
     reasons = view.reason or "; ".join(f"{site} {answer}" for site, answer in view.sites.items())

@@ -5,6 +5,7 @@ Nothing here is stored. A site that is killed checks again, and its state says w
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -107,7 +108,13 @@ class StudyJobs:
             self._runner.stop(name)
         for path in self._directory.jobs.glob("*"):
             if path.name not in started:
+                self._remove_log(path.name)
                 JobFolder(path).remove()
+
+    def _remove_log(self, name: str) -> None:
+        """Remove the log of an ended job, unless its check has failed."""
+        if not any(job.assignment.name == name and job.found and job.found.error for job in self._jobs.values()):
+            shutil.rmtree(self._directory.logs / name, ignore_errors=True)  # on Kubernetes there is none
 
     def _can_read(self, policy: SitePolicy, study: ProposedStudy) -> bool:
         dataset = policy.datasets.get(study.proposal.dataset)

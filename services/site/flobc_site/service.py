@@ -1,7 +1,7 @@
 """The long-running program of a site.
 
 Theory of operation:
-- *In*: the board (Kafka), requests of commands, the policy, and the files of jobs and supervisors.
+- *In*: the board and heartbeats (Kafka), requests of commands, the policy, and the files of jobs and supervisors.
 - *State*: ``SiteState`` on disk, which ``flobc/studies/consent.py`` computes. All else can be lost at any time.
 - *Out*: signed records through the ``Publisher``, starts and stops to the runner, and an overview for commands.
 - *Why it is safe*: each step stores the new state before it acts. Every action follows from the stored state, and can
@@ -23,6 +23,7 @@ from functools import partial
 from math import inf
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.site_requests import mark_running
 from flobc.adapters.prometheus import Metrics
 from flobc.analysis.site_table import SiteTable
 from flobc.chain.run_directory import lock_directory
@@ -90,10 +91,12 @@ from flobc_site.board_link import BoardLink, find_kafka_access, open_board
 from flobc_site.jobs import FRESH_S, StudyJobs
 from flobc_site.nodes import StudyNodes
 from flobc_site.outcomes import OutcomeFiles
+from flobc_site.presence_link import PresenceLink, open_heartbeats
 from flobc_site.publisher import Publisher
+from flobc_site.site_metrics import set_metrics
 
 _STEP_S = 0.2
-_HEARTBEAT_S = 10
+_OVERVIEW_S = 10
 _KEPT_ANSWERS = 100
 """A command reads its answer within a second."""
 _RENEW_BEFORE = timedelta(days=90)
@@ -110,11 +113,11 @@ class SiteService:
         directory: SiteDirectory,
         federation: FederationFile,
         kafka: KafkaAccess,
-        ports: tuple[BoardLink, Runner, Inbox],
+        ports: tuple[BoardLink, PresenceLink, Runner, Inbox],
         meter: Meter = SILENCE,
     ) -> None:
         self._directory = directory
-        self._link, self._runner, self._inbox = ports
+        self._link, self._presence, self._runner, self._inbox = ports
         self._meter = meter
         self._keys = directory.load_secrets()
         self._policy = directory.load_policy()
@@ -163,6 +166,7 @@ class SiteService:
                 self._problems.append("All studies are stopped until the site can store its state.")
         with self._noting("The site cannot keep the sites' reports"):
             self._outcomes.update(self._state, board or build_board(self._state.federation))
+        self._presence.federation = self._state.federation
         with self._noting("The site cannot write its overview"):
             self._report(self._describe(site, board, now_s))
             for queue, name in answered:
@@ -394,9 +398,10 @@ class SiteService:
         return Overview(
             name=self._keys.name,
             key=state.key,
-            time_s=now_s - now_s % _HEARTBEAT_S,
+            time_s=now_s - now_s % _OVERVIEW_S,
             federation=state.federation,
             has_board=board is not None,
+            members=self._presence.describe_members(),
             slots=site.policy.slots,
             obstacle=find_obstacle(site, state, known),
             datasets=describe_datasets(site, state),
@@ -465,6 +470,8 @@ class SiteService:
         card = version.find_card(self._state.key)
         if self._link.problem is not None:
             yield f"The site cannot reach the board: {self._link.problem}"
+        elif self._presence.problem is not None:
+            yield f"The site cannot exchange heartbeats, so it appears offline: {self._presence.problem}"
         yield from self._runner.list_refusals()
         if has_forgotten(self._state, board):
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
@@ -490,17 +497,7 @@ class SiteService:
             return
         self._write(overview)
         self._meter.set("flobc_ready", overview.has_board and self._link.problem is None)
-        self._meter.set("flobc_site_problems", len(overview.problems))
-        for defect, count in overview.ignored.items():
-            self._meter.set("flobc_site_ignored_records", count, defect=defect)
-        self._meter.clear("flobc_site_studies")
-        for view in overview.studies:
-            if answer := view.sites.get(overview.name):
-                self._meter.add("flobc_site_studies", state=answer.state)
-        self._meter.clear("flobc_site_epsilon")
-        for name, dataset in overview.datasets.items():
-            if dataset.spent is not None:
-                self._meter.set("flobc_site_epsilon", dataset.spent, dataset=name)
+        set_metrics(self._meter, overview)
 
     def _write(self, overview: Overview) -> None:
         write_atomically(self._directory.public / OVERVIEW, [overview.model_dump_json(indent=1).encode()], flush=False)
@@ -517,6 +514,8 @@ class SiteService:
             news |= {
                 f"the board has {defect} records, which are ignored": logging.WARNING for defect in overview.ignored
             }
+            for name in overview.list_offline(overview.members):
+                news[f"the member {name} is offline"] = logging.WARNING
             for other in overview.other_versions:
                 news[f"the site takes no part in the study {other.name}, because {other}"] = logging.INFO
             for view in overview.studies:
@@ -561,11 +560,13 @@ def run_site(
     with explaining("The federation file cannot be used", "compare the id with the founder's"):
         validate_federation(federation, federation_id)
     keys = directory.load_secrets()
-    with lock_directory(directory.root), closing(Metrics()) as metrics:
+    with lock_directory(directory.root), mark_running(directory.root), closing(Metrics()) as metrics:
         newest = directory.load_state(keys.identity.public_key, federation).federation
         kafka = find_kafka_access(newest, keys.name, directory.root)
-        link = BoardLink(partial(open_board, kafka.build_kafka(f"site-{keys.name}"), federation_id), federation)
-        service = SiteService(directory, federation, kafka, (link, runner, inbox), metrics)
+        settings = kafka.build_kafka(f"site-{keys.name}")
+        link = BoardLink(partial(open_board, settings, federation_id), federation)
+        presence = PresenceLink(partial(open_heartbeats, settings, federation_id), keys.identity, newest)
+        service = SiteService(directory, federation, kafka, (link, presence, runner, inbox), metrics)
         set_up_logging("INFO")
         if metrics_address:
             logger.info("serving metrics on %s", metrics.serve(metrics_address))
@@ -573,13 +574,15 @@ def run_site(
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda received, _: signals.append(received))
         link.start()
+        presence.start()
         try:
-            while not signals and link.is_alive:
+            while not signals and link.is_alive and presence.is_alive:
                 link.news.clear()
                 service.step(int(time.time()))
                 link.news.wait(_STEP_S)
         finally:
             service.stop()
             link.stop()
+            presence.stop()
     if not signals:
-        raise FlobcError("The reader of the board has died, so the site ends; start it again.")
+        raise FlobcError("A reader of Kafka has died, so the site ends; start it again.")

@@ -119,7 +119,7 @@ class Supervisor:
                     self._require_nodes()
                     with suppress(TransientError):  # the ledger is starting, or waits for Kafka
                         self._look(reader)
-                    self._report(problems=self._list_problems())
+                    self._report(problems=self._list_problems(), is_stalled=self._is_stalled())
         except Exception as error:  # the export runs the task's own code
             return self.fail(error)
         finally:
@@ -187,13 +187,19 @@ class Supervisor:
             self._notices = list_sentences(notices, self._annotations)
             self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
 
+    @property
+    def _quiet_s(self) -> float:
+        return _QUIET_S + 2 * self._study.genesis.params.sync.round_timeout_ms / 1000
+
+    def _is_stalled(self) -> bool:
+        return not self._has_result and time.monotonic() > self._advanced_s + self._quiet_s
+
     def _list_problems(self) -> tuple[str, ...]:
         if self._has_result:
             return ()
         problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
-        quiet_s = _QUIET_S + 2 * self._study.genesis.params.sync.round_timeout_ms / 1000
-        if time.monotonic() > self._advanced_s + quiet_s:
-            problems.append(f"There has been no new block for more than {quiet_s:.0f} s.")
+        if self._is_stalled():
+            problems.append(f"There has been no new block for more than {self._quiet_s:.0f} s.")
             messages = {role: self._read_last_message(role) for role in self._roles}
             problems += [f"The {role} last warned: {message}" for role, message in messages.items() if message]
         return tuple(problem[:MAX_SENTENCE] for problem in problems[:_MAX_PROBLEMS])
