@@ -8,7 +8,8 @@ id: ""
 
 # From site.yaml: how many studies run at once.
 slots: 1
-# From site.yaml: the data sets by name. A path is `claim:NAME` or `claim:NAME/PATH`.
+# From site.yaml: the data sets by name. A path is `claim:NAME` or `claim:NAME/PATH`. Nothing that the site
+# publishes about a data set describes fewer than its `min_patients`.
 datasets: {}
 # From site.yaml: environment variables for the nodes of studies.
 environment: {}
@@ -114,3 +115,17 @@ podMonitor:
   enabled: false
   # Labels by which your Prometheus selects it.
   labels: {}
+
+# The site's alerts, as a PrometheusRule for the Prometheus Operator.
+rules:
+  # Whether to create the site's alerts.
+  enabled: false
+  # Labels by which your Prometheus selects them.
+  labels: {}
+
+# The site's dashboard, as a ConfigMap for Grafana's sidecar.
+dashboards:
+  # Whether to create the site's dashboard.
+  enabled: false
+  # The labels by which Grafana's sidecar selects it.
+  labels: {grafana_dashboard: "1"}

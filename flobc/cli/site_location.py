@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -40,6 +41,17 @@ class SiteLocation:
     def root(self) -> Path | None:
         """The site's directory, or None if it is on Kubernetes."""
         return None if self.release.name else self.directory or Path.cwd()
+
+    def describe_options(self) -> str:
+        """Return the options that name this site in another command, quoted for a shell."""
+        options = {
+            "--dir": self.root and self.root.absolute(),
+            "--release": self.release.name,
+            "--namespace": self.release.namespace,
+            "--kubeconfig": self.release.kubeconfig,
+            "--context": self.release.context,
+        }
+        return shlex.join(word for name, value in options.items() if value for word in (name, str(value)))
 
     @contextmanager
     def open(self) -> Iterator[SiteClient]:

@@ -202,7 +202,7 @@ def build_site(explorer: Explorer) -> Site:
 def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter) -> Site:
     """Return the application with security headers on every answer, including streams and errors.
 
-    ``meter`` counts and times each answer under the path of its route.
+    An answer's own headers take precedence. ``meter`` counts and times each answer under the path of its route.
     """
     names = {item.app if isinstance(item, Mount) else item.endpoint: item.path for item in routes}
 
@@ -214,7 +214,8 @@ def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter) -> Site:
             nonlocal is_measured
             headers = [*message.get("headers", ())]
             is_start = message["type"] == "http.response.start"
-            await send({**message, "headers": [*headers, *_ENCODED]} if is_start else message)
+            defaults = (header for header in _ENCODED if header[0] not in dict(headers))
+            await send({**message, "headers": [*headers, *defaults]} if is_start else message)
             page = names.get(scope.get("endpoint"), OTHER)
             if is_start:
                 meter.add("flobc_web_requests_total", page=page, status=str(message["status"]))

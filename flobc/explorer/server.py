@@ -13,7 +13,7 @@ import uvicorn
 from anyio import to_thread
 
 from flobc.errors import UsageError
-from flobc.explorer.app import TimeoutH11Protocol, build_site, get_max_connections
+from flobc.explorer.app import Site, TimeoutH11Protocol, build_site, get_max_connections
 from flobc.explorer.state import Explorer
 
 BACKLOG = 2_048
@@ -49,6 +49,25 @@ THREADS = 16
 logger = logging.getLogger(__name__)
 
 
+def build_config(site: Site, files: tuple[Path, Path] | None = None) -> uvicorn.Config:
+    """Return the server's settings and limits. ``files`` are a certificate and its key."""
+    return uvicorn.Config(
+        site,
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        lifespan="on",
+        http=TimeoutH11Protocol,
+        limit_concurrency=get_max_connections(),
+        ws="none",
+        backlog=BACKLOG,
+        timeout_keep_alive=KEEP_S,
+        timeout_graceful_shutdown=int(STOP_S),
+        ssl_certfile=None if files is None else files[0],
+        ssl_keyfile=None if files is None else files[1],
+    )
+
+
 class WebServer:
     """Serves one explorer on its own thread until it is stopped."""
 
@@ -68,21 +87,7 @@ class WebServer:
     def start_on(self, listener: socket.socket, host: str) -> str:
         """Like ``start``, but use a socket that already listens. ``host``: host name for the URL."""
         try:
-            config = uvicorn.Config(
-                build_site(self._explorer),
-                log_config=None,
-                access_log=False,
-                server_header=False,
-                lifespan="on",
-                http=TimeoutH11Protocol,
-                limit_concurrency=get_max_connections(),
-                ws="none",
-                backlog=BACKLOG,
-                timeout_keep_alive=KEEP_S,
-                timeout_graceful_shutdown=int(STOP_S),
-                ssl_certfile=None if self._files is None else self._files[0],
-                ssl_keyfile=None if self._files is None else self._files[1],
-            )
+            config = build_config(build_site(self._explorer), self._files)
             config.load()
         except (OSError, ValueError) as error:
             listener.close()

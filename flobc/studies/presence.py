@@ -57,7 +57,7 @@ class Presence:
         self._heard_self_s: int | None = None
 
     def build_heartbeat(self, federation: FederationFile, now_s: int, *, is_retry: bool = False) -> bytes | None:
-        """Return the encoded record that is due now, if any. With ``is_retry``, the last one was lost, so one is due."""
+        """Return the encoded record that is due now, if any. With ``is_retry``, it replaces a lost one."""
         self._nonces = {nonce: at_s for nonce, at_s in self._nonces.items() if _is_within(at_s, now_s, OFFLINE_S)}
         if not any(_is_within(at_s, now_s, HEARTBEAT_S) for at_s in self._nonces.values()):
             self._nonces[secrets.token_bytes(_NONCE_BYTES)] = now_s

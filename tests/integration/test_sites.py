@@ -157,7 +157,9 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
             tls.recv(1) or tls.unwrap()  # a stranger has no certificate
 
     before = json.loads((folder / "south" / "state.json").read_text())
+    wait_until(lambda: {each.state for each in sites.read("south").members.values()} == {"online"}, "STUDY-24")
     sites.processes["south"].kill()
+    assert "south does not run" in sites.run("flobc doctor --dir south", code=1)
     with KafkaTopic(kafka.build_settings("west"), get_board_name(bytes.fromhex(identifier))) as board:
         genuine = []
         wait_until(lambda: genuine.extend(board.read(0.1)) or genuine)

@@ -15,11 +15,14 @@ from tempfile import TemporaryDirectory
 from playwright.sync_api import Page
 
 from flobc.chain.readers import open_chain
+from flobc.explorer.local_pages import serving_locally
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
+from flobc.site.steward_pages import StewardPages
 from flobc.studies.chain_study import read_annotations
 from flobc.tasks import get_task
 from tests.support.browser import PHONE, open_browser, open_page
+from tests.support.memory_sites import memory_sites
 from tests.support.study_chain import export_study
 
 MAX_BYTES = 150_000
@@ -92,13 +95,31 @@ def take_study(out: Path) -> None:
             take(page, "/", out / "explorer-study.png")
 
 
+def take_steward(out: Path) -> None:
+    """Photograph the page of a site at which a study waits, while a member is offline."""
+    with TemporaryDirectory() as folder, memory_sites(Path(folder)) as sites:
+        sites.propose()
+        sites.lose("west")
+        pages = StewardPages(sites["south"].files, "--dir /srv/south")
+        with (
+            serving_locally(pages.resolve, "127.0.0.1", 0) as address,
+            open_browser() as browser,
+            open_page(browser, address) as (page, _),
+        ):
+            page.goto("/", wait_until="networkidle")
+            page.screenshot(path=out / "explorer-steward.png")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--dir", type=Path, help="a run's directory; without it, only the study is photographed")
+    parser.add_argument(
+        "--dir", type=Path, help="a run's directory; without it, only a study and a site are photographed"
+    )
     parser.add_argument("--out", type=Path, default=Path("docs/screenshots"))
     options = parser.parse_args()
     options.out.mkdir(parents=True, exist_ok=True)
     take_study(options.out)
+    take_steward(options.out)
     if options.dir is not None:
         take_run(options.dir, options.out)
 

@@ -1,4 +1,4 @@
-"""Generate Grafana's dashboards for the chart, or check that the committed ones are up to date.
+"""Generate Grafana's dashboards for the charts, or check that the committed ones are up to date.
 
 Usage: python -m tools.dashboards [--check]
 """
@@ -7,18 +7,20 @@ from __future__ import annotations
 
 import sys
 
-from tools.dashboards import chain, scaling, servers, services, training
+from tools.dashboards import chain, scaling, servers, services, site, training
 from tools.dashboards.drawing import draw
 from tools.generated import ROOT, write_or_check
 
 FOLDER = ROOT / "charts" / "flobc" / "files" / "dashboards"
+SITE_FOLDER = ROOT / "charts" / "flobc-site" / "files" / "dashboards"
 BOARDS = (training.BOARD, chain.BOARD, services.BOARD, servers.BOARD, scaling.BOARD)
 
 
 def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
     fresh = {FOLDER / f"{board.uid}.json": draw(board) for board in BOARDS}
-    return write_or_check(fresh, arguments, "make dashboards", FOLDER.glob("*.json"))
+    fresh[SITE_FOLDER / f"{site.BOARD.uid}.json"] = draw(site.BOARD)
+    return write_or_check(fresh, arguments, "make dashboards", [*FOLDER.glob("*.json"), *SITE_FOLDER.glob("*.json")])
 
 
 if __name__ == "__main__":

@@ -43,6 +43,8 @@ PLAIN = "blue"
 NO_DATA = {
     "flobc_trainer_epsilon": "Needs differential privacy",
     "flobc_trainer_contribution": "Needs joint scoring and a block",
+    "flobc_site_study_condition": "No such study in this time range",
+    "flobc_site_budget": "Needs a data set with a privacy budget",
     "flobc_web_": "Needs an explorer with viewers",
     "[$__rate_interval]": "No such event was scraped in this time range",
     "": "No service has reported this in this time range",
@@ -98,8 +100,8 @@ def _build_annotation(name: str, matcher: str, colour: str) -> dict[str, object]
 
 
 def _build_variables(board: Board) -> list[Builder[VariableModel]]:
-    namespace = _build_query("namespace", "Namespace", "label_values(flobc_build_info, namespace)")
-    asked = 'label_values(flobc_build_info{namespace=~"$namespace"}, release)'
+    namespace = _build_query("namespace", "Namespace", f"label_values({board.found_by}, namespace)")
+    asked = f'label_values({board.found_by}{{namespace=~"$namespace"}}, release)'
     release = _build_query("release", "Release", asked).multi(board.many).include_all(board.many)
     if board.many:
         release = release.current(VariableOption(text="All", value="$__all"))

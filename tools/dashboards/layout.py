@@ -79,6 +79,7 @@ class Board:
     """One board.
 
     ``uid``: its file name, and its address in Grafana. ``many``: whether it can show several releases at a time.
+    ``found_by``: the metric that all of its releases have.
     """
 
     uid: str
@@ -86,6 +87,7 @@ class Board:
     description: str
     rows: tuple[Row, ...]
     many: bool = False
+    found_by: str = "flobc_build_info"
 
 
 def pick(metric: str, *matchers: str) -> str:

@@ -27,3 +27,31 @@ spec:
         - {sourceLabels: [__meta_kubernetes_pod_label_flobc_study], targetLabel: release, replacement: "{{ $.Release.Name }}-${1}"}
     {{- end }}
 {{- end }}
+{{- if .Values.rules.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "site.name" . }}
+  labels:
+    {{- include "site.labels" . | nindent 4 }}
+    {{- with .Values.rules.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  {{- .Files.Get "files/rules/site.yaml" | nindent 2 }}
+{{- end }}
+{{- if .Values.dashboards.enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "site.name" . }}-dashboard
+  labels:
+    {{- include "site.labels" . | nindent 4 }}
+    {{- with .Values.dashboards.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+data:
+  flobc-site.json: {{ .Files.Get "files/dashboards/flobc-site.json" | toJson }}
+{{- end }}

@@ -1,18 +1,24 @@
-"""``flobc explorer``: show a chain as web pages until Ctrl-C."""
+"""``flobc explorer``: show a chain, a site or a study's results as web pages until Ctrl-C."""
 
 from __future__ import annotations
 
 import threading
+from functools import partial
 from pathlib import Path
 
 from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
+from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DEFAULT_PORT, PORT, genesis_option
+from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
+from flobc.model_export.folder import is_study_folder
+from flobc.site.directory import POLICY
+from flobc.site.public_files import read_overview
 from flobc.studies.chain_study import read_annotations
 
 
@@ -21,19 +27,67 @@ from flobc.studies.chain_study import read_annotations
 @genesis_option()
 @option("--host", text("a host", metavar="HOST"), "host to listen on", default="127.0.0.1")
 @option("--port", PORT, "port to listen on; 0 for any free port", default=DEFAULT_PORT)
-def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
-    """Show a chain and its training as web pages, until Ctrl-C.
+@declare_release_options("the Helm release of a site", "a site on Kubernetes (in place of PATH)")
+def explorer(
+    location: ChainLocation, release: ReleaseLocation, genesis_path: Path | None, host: str, port: int, console: Console
+) -> None:
+    """Show a chain, a site or a study's results as web pages, until Ctrl-C.
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     With ledgers, give --genesis too, or a dishonest ledger could show another chain.
+    For a site's directory, this shows the steward's page. For a study's export, it shows the results.
     """
     require_extras("explorer")
-    is_served = bool(location.addresses)
-    if genesis_path is not None and not is_served:
+    if genesis_path is not None and not location.addresses:
         raise UsageError(
             "--genesis is only for chains that ledgers serve. A directory or an export contains its genesis; leave "
             "--genesis out."
         )
+    if release != ReleaseLocation():
+        if location != ChainLocation():
+            raise UsageError("A site on Kubernetes has no PATH and no options for TLS; give either those or --release.")
+        _show_site(SiteLocation(None, release), host, port, console)
+    elif location.path is not None and (location.path / POLICY).exists():
+        _show_site(SiteLocation(location.path, release), host, port, console)
+    elif location.path is not None and is_study_folder(location.path):
+        _show_results(location.path, host, port, console)
+    else:
+        _show_chain(location, genesis_path, host, port, console)
+
+
+def _show_site(location: SiteLocation, host: str, port: int, console: Console) -> None:
+    from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
+    from flobc.site.steward_pages import StewardPages  # noqa: PLC0415
+
+    with location.open() as client:
+        name = read_overview(client).name
+        with serving_locally(StewardPages(client, location.describe_options()).resolve, host, port) as address:
+            _announce_and_wait(f"the site {name}", address, console)
+
+
+def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
+    from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
+    from flobc.report.results_page import render_results  # noqa: PLC0415
+    from flobc.site.delivered_files import CHAIN  # noqa: PLC0415
+    from flobc.site.steward_pages import find_result  # noqa: PLC0415
+    from flobc.site.study_export import verify_export  # noqa: PLC0415
+
+    results = verify_export(folder).results
+    with serving_locally(partial(find_result, render_results(results)), host, port) as address:
+        console.say("The reports are signed by the federation that the page names; compare its id with a member's.")
+        for chain in sorted(folder.rglob(CHAIN)):
+            console.say(f"See the training with: flobc explorer {chain}")
+        _announce_and_wait(f"the results of {results.title}", address, console)
+
+
+def _announce_and_wait(source: str, address: str, console: Console) -> None:
+    console.answer({"address": address, "source": source}, f"Open {source} in a browser: {address}")
+    console.say("Press Ctrl-C to stop.")
+    threading.Event().wait()
+
+
+def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
+    is_served = bool(location.addresses)
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     reader = location.watch(genesis)
     from flobc.explorer.server import WebServer  # noqa: PLC0415
@@ -46,10 +100,6 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
         annotations = Annotations() if location.path is None else find_annotations(location.path)
     server = WebServer(Explorer(reader, is_trusted=genesis is not None or not is_served, annotations=annotations))
     try:
-        address = server.start(f"{host}:{port}")
-        data = {"address": address, "source": reader.name}
-        console.answer(data, f"Open {reader.name} in a browser: {address}")
-        console.say("Press Ctrl-C to stop.")
-        threading.Event().wait()
+        _announce_and_wait(reader.name, server.start(f"{host}:{port}"), console)
     finally:
         server.stop()

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.chart import CHART, ROOT
+from tests.support.chart import ROOT
 from tests.support.command_line import parse
 from tests.support.metric_names import find_unknown_names
 from tests.support.prometheus import run_promtool
 
-RULES = sorted((CHART / "files" / "rules").glob("*.yaml"))
+RULES = sorted(ROOT.glob("charts/*/files/rules/*.yaml"))
 CASES = sorted((Path(__file__).parent / "rules").glob("*.yaml"))
 RUNBOOKS = ROOT / "docs" / "operate" / "runbooks"
 PLACEHOLDERS = {"H": "1", "ADDRESS": "127.0.0.1:1", "ADDRESSES": "127.0.0.1:1"}

@@ -13,16 +13,13 @@ import pytest
 import yaml
 
 from flobc.adapters.prometheus import CATALOGUE
-from tests.support.boards import BOARDS, load_panels
-from tests.support.chart import CHART, ROOT
+from tests.support.boards import load_panels
+from tests.support.chart import ROOT
 from tests.support.metric_names import find_names, find_unknown_names
 from tests.support.prometheus import run_promtool
 
+BOARDS = sorted(ROOT.glob("charts/*/files/dashboards/*.json"))
 ELSEWHERE = {
-    **dict.fromkeys(
-        ("flobc_site_studies", "flobc_site_problems", "flobc_site_ignored_records", "flobc_site_epsilon"),
-        "a site's own; the boards show one chain, and no release of this chart has a site",
-    ),
     "flobc_min_interval_seconds": "a load test reads it",
     "flobc_build_info": "the boards' variables ask for it",
     "flobc_trigger_effect_ratio": "it is for one validator's operator, and all members may see the boards",
@@ -32,7 +29,7 @@ THRESHOLD = re.compile(r"> (\d+(?:\.\d+)?)$")
 
 
 def load_rules() -> list[dict[str, Any]]:
-    paths = sorted((CHART / "files" / "rules").glob("*.yaml"))
+    paths = sorted(ROOT.glob("charts/*/files/rules/*.yaml"))
     return [rule for path in paths for group in yaml.safe_load(path.read_text())["groups"] for rule in group["rules"]]
 
 
@@ -53,6 +50,7 @@ def test_there_are_the_boards_that_the_manual_names() -> None:
         "services",
         "servers",
         "scaling",
+        "site",
     }
 
 

@@ -221,3 +221,18 @@ def test_invalid_values_are_refused_with_a_sentence(values: dict[str, Any], sent
     with pytest.raises(helm.HelmError) as refused:
         render_site(**values)
     assert sentence in str(refused.value)
+
+
+def test_the_alerts_and_the_dashboard_arrive_unchanged() -> None:
+    items = render_site(rules={"enabled": True}, dashboards={"enabled": True})
+    rules = yaml.safe_load((SITE_CHART / "files/rules/site.yaml").read_text())
+    assert find(items, "PrometheusRule", "south-site")["spec"] == rules
+    board = find(items, "ConfigMap", "south-site-dashboard")
+    assert board["data"] == {"flobc-site.json": (SITE_CHART / "files/dashboards/flobc-site.json").read_text()}
+    assert board["metadata"]["labels"]["grafana_dashboard"] == "1"
+
+
+def test_the_smallest_number_of_patients_reaches_the_policy() -> None:
+    items = render_site(datasets={"patients": {"path": "claim:patients", "min_patients": 11}})
+    policy = parse_policy("site.yaml", find(items, "ConfigMap", "south-site")["data"]["site.yaml"])
+    assert policy.datasets["patients"].min_patients == 11

@@ -24,6 +24,7 @@ from flobc.site.earlier_model import load_origin
 from flobc.site.proposal_disclosure import Sample
 from flobc.site.proposing import Terms, build_proposal
 from flobc.site.requests import Approve, StartNow
+from flobc.site.steward_pages import StewardPages
 from flobc.site.study_export import verify_export
 from flobc_site.jobs import FRESH_S
 from tests.support.memory_sites import STANDING, memory_sites
@@ -112,6 +113,30 @@ def test_a_description_has_each_sites_counts(finished):
             "yes": events,
             "no": SIZES[site.name] - events,
         }
+
+
+def test_the_stewards_results_are_those_of_the_export(finished):
+    pages = StewardPages(finished["south"].files, "")
+    address = f"results/{finished['south'].get_view().digest.hex()[:32]}"
+    for name in ("results.html", "tables/table1.csv"):
+        assert pages.resolve(f"{address}/{name}") == (finished.folder / "relapse" / name).read_bytes()
+
+
+def test_an_export_does_not_wait_for_an_offline_site(sites, capsys):
+    """STUDY-24."""
+    sites["south"].set_policy()
+    digest = propose(sites)
+    assert dict(
+        StewardPages(sites["south"].files, "").resolve(f"studies/{digest.hex()[:32]}").values["reviews"][0]["figures"]
+    )["patients"].startswith("500;")
+    sites.lose("west")
+    assert sites["south"].ask(Approve(digest)) == ""
+    assert (
+        main(shlex.split(f"study export relapse --wait --out {sites.folder / 'out'} --dir {sites['north'].root}")) == 0
+    )
+    assert "relapse lacks west, which is offline" in capsys.readouterr().err
+    gaps = {site.name: site.gap for site in verify_export(sites.folder / "out").results.sites if site.gap}
+    assert gaps == {"west": "has not reported"}
 
 
 def test_a_validation_has_the_auc_of_the_exported_weights_on_all_rows(finished, earlier):

@@ -1,0 +1,88 @@
+"""Serve read-only pages to this machine alone: those of a site, or a study's results. The caller gives the content."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import uvicorn
+from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.middleware.trustedhost import TrustedHostMiddleware
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+
+from flobc.errors import FlobcError, NotFoundError, UsageError
+from flobc.explorer.app import Site, wrap
+from flobc.explorer.server import STOP_S, build_config, describe_listener, open_listener
+from flobc.explorer.svg_charts import HERE, build_environment
+from flobc.ports.telemetry import SILENCE
+from flobc.text.formatting import show_text
+
+_HOSTS = ("127.0.0.1", "localhost")
+"""Requests for other names are refused, because any web site can point its own name here (DNS rebinding)."""
+_DOCUMENT_POLICY = (
+    "default-src 'none'; img-src data:; style-src 'unsafe-inline'; form-action 'none'; base-uri 'none'; "
+    "frame-ancestors 'none'"
+)
+"""A results page contains its style and its plots. It loads nothing, and runs no script."""
+
+
+@dataclass(frozen=True)
+class Page:
+    """A ``template`` with its ``values``. Their texts are escaped, and their control characters become visible."""
+
+    template: str
+    values: Mapping[str, Any]
+
+
+Resolver = Callable[[str], Page | bytes]
+"""Returns the content at a path, which has no leading slash. Bytes are CSV or a self-contained page."""
+
+
+@contextmanager
+def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
+    """Context manager: serve pages, and yield their URL. **Raises** UsageError unless the address is local and free."""
+    if host not in _HOSTS:
+        raise UsageError("These pages have no login, so they stay on this machine; leave --host out, and use ssh -L.")
+    with open_listener(f"{host}:{port}") as listener:
+        server = uvicorn.Server(build_config(_build_site(resolve)))
+        thread = threading.Thread(target=server.run, args=([listener],), name="flobc-web", daemon=True)
+        thread.start()
+        try:
+            yield describe_listener(listener, host)
+        finally:
+            server.should_exit = True
+            thread.join(2 * STOP_S)
+
+
+def _build_site(resolve: Resolver) -> Site:
+    templates = build_environment()
+    # Rendered markup is a subclass of str, and keeps its lines.
+    templates.finalize = lambda value: show_text(value) if type(value) is str else value
+
+    def answer(request: Request) -> Response:
+        path = request.path_params["path"]
+        status = 200
+        try:
+            content = resolve(path)
+        except (FlobcError, OSError) as error:
+            status = 404 if isinstance(error, NotFoundError) else 503
+            content = Page("steward_error.html", {"sentence": str(error)})
+        if isinstance(content, Page):
+            page = templates.get_template(content.template).render(content.values)
+            return HTMLResponse(page, status, {"cache-control": "no-store"})  # findings may quote patients' data
+        media_type = "text/csv" if path.endswith(".csv") else "text/html"
+        return Response(content, headers={"content-security-policy": _DOCUMENT_POLICY}, media_type=media_type)
+
+    routes: list[Route | Mount] = [
+        Mount("/static", StaticFiles(directory=HERE / "static")),
+        Route("/{path:path}", answer),
+    ]
+    hosts = Middleware(TrustedHostMiddleware, allowed_hosts=_HOSTS)
+    return wrap(Starlette(routes=routes, middleware=[hosts]), routes, SILENCE)
