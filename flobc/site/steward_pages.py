@@ -67,7 +67,13 @@ class _Subject:
 
     @property
     def is_active(self) -> bool:
-        return any(view.stage in ("proposed", "running") for view in self.views)
+        return self.current.stage in ("proposed", "running")
+
+    @property
+    def current(self) -> StudyView:
+        """The study whose stage stands for all, so that a series is finished only if each of its studies is."""
+        order = ("running", "proposed", "failed", "stopped", "cancelled", "finished")
+        return min(self.views, key=lambda view: order.index(view.stage))
 
 
 def find_result(files: Mapping[str, bytes], path: str) -> bytes:

@@ -15,7 +15,7 @@ from flobc.site.job_folder import build_failure
 from flobc.site.requests import Approve
 from flobc.site.steward_pages import StewardPages
 from tests.support.memory_sites import memory_sites
-from tests.support.scraping import scrape
+from tests.support.scraping import add_up, scrape
 from tests.support.studies import PASSED
 
 
@@ -42,10 +42,9 @@ def fetch(address, path="/", status=200, method="GET", **headers):
 
 
 def list_conditions(site):
-    return re.findall(
-        r"check_failed|data_changed|stalled|waiting",
-        str([key for key in scrape(site.metrics) if "flobc_site_study_condition" in str(key)]),
-    )
+    samples = scrape(site.metrics)
+    names = ("waiting", "check_failed", "data_changed", "reports_ignored", "stalled")
+    return [name for name in names if add_up(samples, "flobc_site_study_condition", condition=name)]
 
 
 def test_the_pages_command_approves_the_study(sites, address):

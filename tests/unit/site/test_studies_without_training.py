@@ -126,9 +126,8 @@ def test_an_export_does_not_wait_for_an_offline_site(sites, capsys):
     """STUDY-24."""
     sites["south"].set_policy()
     digest = propose(sites)
-    assert dict(
-        StewardPages(sites["south"].files, "").resolve(f"studies/{digest.hex()[:32]}").values["reviews"][0]["figures"]
-    )["patients"].startswith("500;")
+    page = StewardPages(sites["south"].files, "").resolve(f"studies/{digest.hex()[:32]}")
+    assert dict(page.values["reviews"][0]["figures"])["patients"].startswith(f"{SIZES['south']};")
     sites.lose("west")
     assert sites["south"].ask(Approve(digest)) == ""
     assert (
