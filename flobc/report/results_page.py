@@ -10,11 +10,15 @@ import re
 from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
 from flobc.results.methods import describe_task, describe_training
 from flobc.results.results import Results, SiteResult
+
+if TYPE_CHECKING:
+    from flobc.results.findings import Findings
 
 __all__ = [
     "FILES",
@@ -47,7 +51,6 @@ def render_results(results: Results) -> dict[str, bytes]:
     require_extras("results")
     import jinja2  # noqa: PLC0415 - see the module's docstring
 
-    from flobc.report import results_plots  # noqa: PLC0415
     from flobc.results.findings import CHANCE, Findings, show_interval  # noqa: PLC0415
     from flobc.results.tables import build_tables, capitalise  # noqa: PLC0415
 
@@ -60,12 +63,17 @@ def render_results(results: Results) -> dict[str, bytes]:
         findings=findings,
         tables=tables,
         has_chance=findings.main in CHANCE,
-        plots={name: base64.b64encode(plot).decode() for name, plot in results_plots.draw_plots(findings).items()},
-        library=results_plots.LIBRARY,
-        most_panels=results_plots.MOST_PANELS,
+        **(_draw(findings) if findings.measured else {}),
     )
     sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
     return {PAGE: page.encode(errors="replace"), **sheets}
+
+
+def _draw(findings: Findings) -> dict[str, object]:
+    from flobc.report import results_plots  # noqa: PLC0415 - a page without plots need not wait for matplotlib
+
+    plots = {name: base64.b64encode(plot).decode() for name, plot in results_plots.draw_plots(findings).items()}
+    return {"plots": plots, "library": results_plots.LIBRARY, "most_panels": results_plots.MOST_PANELS}
 
 
 def summarise_results(results: Results) -> list[tuple[str, str]]:

@@ -53,12 +53,10 @@ _AXES = {
 
 
 def draw_plots(findings: Findings) -> dict[str, bytes]:
-    """Return the plots that the figures allow, by name."""
-    plots = {}
+    """Return the plots that the figures allow, by name. Some site must have measured the model."""
     lines = [line for stratum in findings.strata for line in stratum.sites if list_points(line)]
     with _styled():
-        if findings.measured:
-            plots["forest"] = _encode(_draw_forest(findings))
+        plots = {"forest": _encode(_draw_forest(findings))}
         if lines:
             plots["calibration"] = _encode(_draw_calibration(findings, lines[:MOST_PANELS]))
     return plots
@@ -79,7 +77,7 @@ def _encode(figure: Figure) -> bytes:
 
 def _shorten(text: str, longest: int = _LONGEST_LABEL) -> str:
     text = "".join(filter(str.isprintable, text))
-    return text if len(text) <= longest else f"{text[: longest - 1]}…"
+    return text if len(text) <= longest else f"{text[: longest // 2 - 1]}…{text[-longest // 2 :]}"
 
 
 def _get_ends(interval: Interval) -> tuple[float, float]:

@@ -47,11 +47,15 @@ Statistics = dict[MetricName, Statistic]
 
 @dataclass(frozen=True, eq=False)
 class _Calibration:
-    """For each row: the ``score`` that orders the risk groups, and the ``predicted`` and ``observed`` outcome."""
+    """For each row: the ``score`` that orders the risk groups, and the ``predicted`` and ``observed`` outcome.
+
+    ``varying`` has the spread of a group's point. Expected events grow with the observed times, so they vary too.
+    """
 
     score: Array
     predicted: Array
     observed: Array
+    varying: Array
     statistics: Statistics
 
 
@@ -157,11 +161,13 @@ def _calibrate(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
     if kind == "number":
         slope = estimators.compute_linear_slope(predicted, observed)
         error = compute_mean(observed - predicted)
-        return _Calibration(predicted, predicted, observed, {"slope": slope, "mean_error": error})
+        return _Calibration(predicted, predicted, observed, observed, {"slope": slope, "mean_error": error})
     if kind == "survival":
         rows = (predicted, observed[:, 0], observed[:, 1] == 1)
         expected = estimators.compute_expected_events(*rows)
-        return _Calibration(predicted, expected, rows[2], {"slope": estimators.compute_cox_slope(*rows)})
+        return _Calibration(
+            predicted, expected, rows[2], rows[2] - expected, {"slope": estimators.compute_cox_slope(*rows)}
+        )
     # Of several classes, the event is that the most probable one is right.
     ordered = predicted if kind == "binary" else np.sort(predicted, axis=1)
     is_event = observed == (1 if kind == "binary" else predicted.argmax(1))
@@ -169,7 +175,7 @@ def _calibrate(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
     risks = special.expit(logits)
     slope = estimators.compute_logistic_slope(logits, is_event)
     ratio = estimators.compute_ratio(is_event, risks)
-    return _Calibration(logits, risks, is_event, {"slope": slope, "observed_expected": ratio})
+    return _Calibration(logits, risks, is_event, is_event, {"slope": slope, "observed_expected": ratio})
 
 
 def _count_smallest_cell(observed: Array, persons: Indices) -> int:
@@ -195,7 +201,8 @@ def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int)
     groups = []
     for start, stop in pairwise(edges):
         rows = (start <= quantile) & (quantile < stop)
-        observed = compute_mean(calibration.observed[rows]).estimate(persons[rows])
+        influence = compute_mean(calibration.varying[rows]).influence
+        observed = Statistic(calibration.observed[rows].mean(), influence).estimate(persons[rows])
         predicted = round_figure(calibration.predicted[rows].mean())
         if observed is None or not abs(predicted) <= LARGEST:
             return ()

@@ -91,7 +91,7 @@ def get_scale(metric: MetricName) -> Scale:
 
 def get_outcome_scale(kind: OutcomeKind) -> Scale:
     """Return the scale of the intervals in a calibration plot."""
-    return LINEAR if kind == "number" else LOGIT
+    return {"number": LINEAR, "survival": LOG}.get(kind, LOGIT)
 
 
 def compute_interval(estimate: Estimate, scale: Scale = LINEAR) -> Interval:

@@ -1,6 +1,5 @@
 """Patients with predictions of a known quality."""
 
-
 import numpy as np
 
 from flobc import Outcomes
