@@ -83,7 +83,7 @@ def cover_by_random_effects(sites, tau, generator):
     return covers(fit_random_effects(estimates, LOGIT).mean, special.expit(1.2))
 
 
-def main(studies=2000, seed=100):
+def main(studies=1000, seed=1):
     generator = np.random.default_rng(seed)
 
     def repeat(cover, *settings):

@@ -186,7 +186,11 @@ class Findings:
             gaps = [f"{site.name} ({gap})" for site in sites if (gap := describe_gap(site))]
         cautions = [sentence for stratum in self.strata for sentence in self._doubt_calibration(stratum)]
         measured = [(site, site.figures) for site in sites if site.figures and site.figures.performance]
+        lines = [line for stratum in self.strata if len(stratum.pooled.measured) > 1 for line in stratum.sites]
         named = {
+            f"At {{}}, the model does worse than {self.constant}.": [
+                line.name for line in lines if self.judge(line, self.main, "minus_constant") == "worse"
+            ],
             "The result lacks {}.": gaps,
             "The rows of {} may have trained the model, so their figures may be too good, and are not pooled.": [
                 site.name for site, _ in measured if site.may_have_trained

@@ -28,7 +28,8 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
 def run_with(installed: tuple[str, ...], program: str, folder: Path) -> subprocess.CompletedProcess[str]:
     """Run Python code in a process that has only these extras."""
-    missing = [module for extra, modules in EXTRAS.items() if extra not in installed for module in modules]
+    present = {module for extra in installed for module in EXTRAS[extra]}  # extras may share a module
+    missing = [module for modules in EXTRAS.values() for module in modules if module not in present]
     start = f"import sys; sys.path[:0] = {sys.path!r}; sys.modules.update(dict.fromkeys({missing!r}))\n"
     command = [sys.executable, "-c", start + program]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)

@@ -49,6 +49,12 @@ def test_the_first_sentence_says_whether_anything_was_learnt(kind):
     assert "which is worse than the constant answer" in inverse
 
 
+def test_a_good_pooled_result_does_not_hide_a_site_where_the_model_fails():
+    lines = dict(summarise_results(gather(draw_figures("binary", 600, 2), draw_figures("binary", 100, -2))))
+    assert "is better than" in lines["result"]
+    assert "At s1, the model does worse than the constant answer." in lines["caution"]
+
+
 def test_a_good_order_does_not_hide_bad_risks():
     """RESULTS-12."""
     model, _, persons = draw_outcomes("binary", 300, 1, np.random.default_rng(0))
