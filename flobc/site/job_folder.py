@@ -23,7 +23,7 @@ from flobc.adapters.filesystem.stores import get_model_name
 from flobc.errors import DataError
 from flobc.model_export.folder import MANIFEST, VECTOR
 from flobc.protocol.encoding import encode
-from flobc.studies.checks import Check, Finding
+from flobc.studies.checks import Check, build_failure
 from flobc.studies.proposals import SCHEMA
 from flobc.studies.records import MAX_RECORD_BYTES, Proposal
 from flobc.user_code.importing import REQUIREMENTS
@@ -80,11 +80,6 @@ class JobFolder:
     def remove(self) -> None:
         """Delete the folder, with its exact counts."""
         shutil.rmtree(self.root, ignore_errors=True)
-
-
-def build_failure(sentence: str) -> Check:
-    """Return the check of a job that has not done its work."""
-    return Check(findings=(Finding(topic="training", level="error", sentence=sentence),))
 
 
 def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Iterable[Path]) -> None:

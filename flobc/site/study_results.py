@@ -44,7 +44,11 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
     proposal = study.proposed.proposal
     if chain is None:
         model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
-        return Delivery(_ignore_others(outcome, model), model, describe_task(study.genesis))
+        return Delivery(
+            _ignore_others(outcome, model),
+            model,
+            describe_task(study.genesis, has_model=proposal.kind != "description"),
+        )
     with closing(open_chain(chain)) as reader:
         height = choose_height(reader)
         model = reader.require_block(height).header.model if height else study.genesis.initial_model

@@ -60,6 +60,11 @@ class Check(_Model):
         return tuple(item for item in self.findings if item.level != "note")
 
 
+def build_failure(sentence: str) -> Check:
+    """Return the check of a job that has not done its work."""
+    return Check(findings=(Finding(topic="training", level="error", sentence=sentence),))
+
+
 class Measurement(_Model):
     """A site's exact figures of a study's model, or the ``failure`` that prevented them. It stays at the site.
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from flobc.results.disclosure import release
 from flobc.results.figures import SiteFigures
-from flobc.studies.checks import Check, Finding, Measurement
+from flobc.studies.checks import Check, Finding, Measurement, build_failure
 from flobc.studies.policy import DatasetPolicy
 from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import Gap, Proposal, Report, format_figures
@@ -36,7 +36,11 @@ class Rows:
 
 def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     """Return whether the site may publish a validator's losses, which are exact."""
-    return dataset.validation_path is not None and check.validated >= dataset.min_patients
+    cells = check.figures.outcome.cells if check.figures and check.figures.outcome and not dataset.validation else ()
+    counts = [cell.count for cell in cells if cell.count]
+    # Of two classes, the loss of a constant answer gives the number of events.
+    has_few_events = len(counts) == 2 and min(counts) < dataset.min_patients
+    return dataset.validation_path is not None and check.validated >= dataset.min_patients and not has_few_events
 
 
 def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int], *, trains: bool) -> Check:
@@ -46,6 +50,8 @@ def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int]
     """
     if check.error is not None:
         return check
+    if check.figures is not None and not is_current(check.figures, dataset):
+        return build_failure("The check has used a lower min_patients than the policy's.")
     return check.model_copy(update={"findings": (*check.findings, *_judge_size(check, dataset, earlier, trains))})
 
 
@@ -58,7 +64,7 @@ def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int]
         yield Finding(topic="size", level="error", sentence=sentence)
         return
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
-        sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients."
+        sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
     for name, count in earlier.items():
         if 0 < (difference := abs(count - check.patients)) < fewest:
@@ -73,6 +79,11 @@ def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int]
 def describe_misfit(finding: Finding) -> str:
     """Return all that the other members learn about a failed check."""
     return f"its check failed ({finding.topic})"
+
+
+def is_current(figures: SiteFigures, dataset: DatasetPolicy) -> bool:
+    """Return whether figures were measured for the data set's present threshold, or a higher one."""
+    return figures.min_patients >= dataset.min_patients
 
 
 def release_figures(figures: SiteFigures, dataset: DatasetPolicy, proposal: Proposal) -> SiteFigures:
@@ -94,8 +105,10 @@ def build_report(
     figures = ""
     if dataset is not None and (dataset.epsilon is not None or not is_exact):
         gap = "privacy"
-    elif dataset is None or measured.figures is None:
-        gap = "failure" if measured.failure or dataset is None else "task"
+    elif measured.figures is None:
+        gap = "failure" if measured.failure else "task"
+    elif dataset is None or not is_current(measured.figures, dataset):
+        gap = "failure"
     else:
         figures = format_figures(release_figures(measured.figures, dataset, study.proposal).model_dump(mode="json"))
     return Report(

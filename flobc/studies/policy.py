@@ -89,6 +89,12 @@ class DatasetPolicy(FileModel):
     min_patients: Annotated[int, parsed(whole(1))] = FEWEST_PERSONS
     approve: tuple[Rule, ...] = ()
 
+    @model_validator(mode="after")
+    def _check_threshold(self) -> Self:
+        if self.min_patients == 2:
+            raise ValueError("has min_patients 2, but a hidden count could then only be 1; use at least 3.")
+        return self
+
     @property
     def validation_path(self) -> str | None:
         """What a validator may read. Its losses have no noise, so this is never data with a budget."""

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from flobc.errors import FlobcError
 from flobc.ports.sites import Assignment, Runner
 from flobc.site.directory import SiteDirectory
-from flobc.site.job_folder import JobFolder, JobPlan, build_failure
+from flobc.site.job_folder import JobFolder, JobPlan
 from flobc.studies.board import Board
-from flobc.studies.checks import Check
+from flobc.studies.checks import Check, build_failure
 from flobc.studies.consent import Site, SiteState, choose_rows, list_to_check
 from flobc.studies.disclosure import Rows, judge_check
 from flobc.studies.policy import SitePolicy
@@ -72,7 +72,7 @@ class StudyJobs:
         checks = {}
         for digest, job in self._jobs.items():
             name = job.study.proposal.dataset
-            if job.found is not None and name in policy.datasets:
+            if job.found and name in policy.datasets and job.plan.min_patients == policy.datasets[name].min_patients:
                 others = (item for item in state.participations if item.dataset == name and item.study != digest)
                 earlier = {
                     item.name: item.patients for item in others if item.is_exact and (item.report or not item.end)

@@ -23,7 +23,7 @@ from flobc.studies.consent import (
     record_crash,
     settle,
 )
-from flobc.studies.disclosure import build_report
+from flobc.studies.disclosure import build_report, is_current
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import StartedStudy, read_proof
 from flobc.studies.records import Consent, Status
@@ -198,6 +198,8 @@ class StudyNodes:
             measured = run.folder.read_measurement()
             run.failure = f"The site's report has no figures: {measured.failure}" if measured.failure else None
             dataset = policy.datasets.get(item.dataset)
+            if dataset and measured.figures and not is_current(measured.figures, dataset):
+                run.failure = "The site's report has no figures, because min_patients was raised during the study."
             report = build_report(proposed, dataset, model, measured, item.rows, is_exact=item.is_exact)
             return finish(state, report, self._count_published(run), now_s)
         if not is_started and run.starts >= MAX_STARTS:

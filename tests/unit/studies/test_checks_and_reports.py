@@ -5,10 +5,11 @@ from dataclasses import replace
 import pytest
 
 from flobc.protocol.encoding import encode
+from flobc.results.figures import Cell, Characteristic
 from flobc.studies.board import apply_record
 from flobc.studies.checks import Check, Finding, Measurement
 from flobc.studies.consent import approve, choose_rows, compute_spent, decline, find_pause, finish, list_to_check
-from flobc.studies.disclosure import Rows, build_report, judge_check
+from flobc.studies.disclosure import Rows, build_report, judge_check, may_validate
 from flobc.studies.records import Consent, EarlierModel, Status, Stop, decode_body
 from flobc.studies.reports import IgnoredReport
 from tests.support.studies import (
@@ -249,3 +250,19 @@ def test_only_the_proposer_stops_a_study_and_only_before_its_results():
     sites.publish(sign("north", stop))
     sites.step()
     assert {status.state for status in sites.board.find_study("relapse").statuses.values()} == {"withdrawn"}
+
+
+@pytest.mark.parametrize("events", [4, 5])
+def test_no_loss_gives_a_hidden_number_of_events_away(events):
+    """STUDY-17."""
+    cells = (Cell(name="no", count=1000 - events), Cell(name="yes", count=events))
+    figures = FIGURES.model_copy(update={"outcome": Characteristic(name="died", kind="category", cells=cells)})
+    assert may_validate(DATASET, PASSED.model_copy(update={"figures": figures})) == (events == 5)
+
+
+def test_invalid_figures_for_a_lower_threshold():
+    """STUDY-17."""
+    raised = DATASET.model_copy(update={"min_patients": 10})
+    study = Sites().propose(build_proposal()).proposed
+    assert judge_check(PASSED, raised, {}, trains=True).error
+    assert not build_report(study, raised, MODEL, Measurement(figures=FIGURES), Rows(), is_exact=True).figures
