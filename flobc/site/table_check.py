@@ -6,14 +6,22 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
+
+from flobc.data.column_encoding import Column, normalise, read_numbers
+from flobc.data.csv_tables import Table
+from flobc.data.disclosure import Persons, winsorise
 from flobc.data.eligibility import select_eligible
 from flobc.data.loader import describe_left_out, read_schema, read_tables
 from flobc.data.schema_checks import compare_with_schema
-from flobc.data.table_encoding import Label, drop_unlabelled
+from flobc.data.table_encoding import Label, TableEncoding, drop_unlabelled
 from flobc.data.task_uri import TaskUri, parse_criterion
 from flobc.errors import DataError
-from flobc.studies.checks import Topic
+from flobc.studies.checks import MAX_SENTENCE, Finding, Topic
 from flobc.text.did_you_mean import suggest
+
+_TOPICS: dict[str, Topic] = {"category": "codes", "number": "units"}
+"""By the kind of a column. Dates differ between sites by nature."""
 
 
 class TableCheck:
@@ -37,17 +45,35 @@ class TableCheck:
         if missing:
             raise DataError(" ".join(f"The table has no column {name!r}{suggest(name, spare)}" for name in missing))
 
-    def list_warnings(self) -> Iterator[tuple[Topic, str]]:
-        """Yield the signs of other codes and other units, and of data that is not read."""
+    def list_findings(self, min_patients: int) -> Iterator[Finding]:
+        """Yield the signs of other codes and other units, and of data that is not read.
+
+        Other members can notice a warning, because the site then waits. So what few patients cause is only a note.
+        """
         schema = self._schema
         table, _ = drop_unlabelled(select_eligible(self._table, self._options.where)[0], schema.label.name)
-        schema.encode_labels(table)
-        categories = tuple(column for column in schema.columns if column.kind == "category")
-        numbers = tuple(column for column in schema.columns if column.kind == "number")
-        as_class = Label(schema.label.name, classes=("",))  # so that a number as the label is compared only once
-        for sentence in compare_with_schema(table, replace(schema, label=as_class, columns=categories), "the study"):
-            yield "codes", sentence
-        for sentence in compare_with_schema(table, replace(schema, columns=numbers), "the study"):
-            yield "units", sentence
+        persons = Persons(table, schema, min_patients)
+        label = schema.label
+        target = () if label.classes else (Column(label.name, "number", label.mean, label.scale),)
+        for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
+            alone = TableEncoding(Label(label.name, classes=("",)), (column,))  # no class is compared
+            common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
+            for sentence in common or compare_with_schema(table, alone, "the study"):
+                text = sentence if common else f"Because of a few patients, {sentence}"
+                yield Finding(
+                    topic=_TOPICS[column.kind], level="warning" if common else "note", sentence=text[:MAX_SENTENCE]
+                )
         for sentence in describe_left_out(self._path):
-            yield "data", sentence
+            yield Finding(topic="data", level="warning", sentence=sentence[:MAX_SENTENCE])
+
+
+def _omit_rare(column: Column, persons: Persons) -> Table:
+    """Return one column as a table, without the outliers or the unknown values that too few persons have."""
+    table = replace(persons.table, columns={column.name: persons.table.columns[column.name]})
+    if column.kind == "category":
+        is_known = np.array([normalise(cell) in column.values for cell in table.columns[column.name]])
+        is_kept = is_known | (persons.count(is_known.tolist())[False] >= persons.min_patients)
+    else:
+        numbers = read_numbers(column, table)
+        is_kept = np.isnan(numbers) | (numbers == winsorise(numbers, persons.numbers, persons.min_patients))
+    return table.select(np.flatnonzero(is_kept).tolist())

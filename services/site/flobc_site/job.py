@@ -145,8 +145,7 @@ class Job:
         with self._examining("columns"):
             table.require_columns()
         with self._examining("codes"):
-            for topic, sentence in table.list_warnings():
-                self._warn(topic, sentence)
+            self._findings += table.list_findings(self.plan.min_patients)
 
     def _check_task(self) -> Check:
         for unmet in list_unmet(self._proposal.requirements):

@@ -238,6 +238,16 @@ def test_approved_code_is_tried_before_the_consent(sites, topic, code, policy):
     assert (south.get_view().check.error.topic, south.get_view().waits_for) == (topic, "steward")
 
 
+def test_single_patients_do_not_change_an_answer(sites):
+    """STUDY-17."""
+    for site in sites.values():
+        site.runner.table.write_text(site.runner.table.read_text() + "50,9876543,Gout,no\n")
+    propose(sites)
+    view = sites["south"].get_view()
+    assert view.reported == NAMES
+    assert [(item.topic, item.level) for item in view.check.findings] == [("units", "note"), ("codes", "note")]
+
+
 def test_a_steward_mends_a_column_and_approves(sites):
     south = sites["south"]
     south.set_policy()
