@@ -9,6 +9,7 @@ import base64
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -112,12 +113,12 @@ class Federation:
             raise
 
     def finish(self, study: str) -> None:
-        """Wait for a study's end, and verify the model of each site."""
+        """Wait for a study's end, and verify the results of each site."""
         self.wait_until(f"{study} finished", lambda: all(self.has_model(site, study) for site in SITES))
         for site in SITES:
-            self.ask(site, "researcher", "study", "export", study, "--out", f"{study}-{site}")
-            report = run_flobc(self.folder, "verify", f"{study}-{site}/model", "--federation", self.id).stdout
-            assert all(name in report for name in SITES), report
+            self.ask(site, "researcher", "study", "export", study, "--out", f"{study}-{site}", "--wait")
+            report = run_flobc(self.folder, "verify", f"{study}-{site}", "--federation", self.id).stdout
+            assert re.search(f"reports signed by +{', '.join(SITES)}", report), report
         self.wait_until("its pods are gone", lambda: not self.list_study_pods())
 
 
@@ -141,7 +142,7 @@ def start_kafka(release: Release, folder: Path) -> None:
 
 
 def write_table(path: Path, seed: int) -> None:
-    features = np.random.default_rng(seed).normal(size=(400, 3))
+    features = np.random.default_rng(seed).normal(size=(500, 3))
     rows = [f"{a:.4f},{b:.4f},{c:.4f},{int(a + b > 0)}" for a, b, c in features]
     path.write_text("\n".join(["a,b,c,label", *rows, ""]))
 
@@ -260,6 +261,15 @@ def check_network(federation: Federation, pod: str) -> None:
 def test_a_table_without_code_runs_under_standing_consent(federation: Federation) -> None:
     propose(federation, "table", "--label", "label")
     federation.finish("table")
+    terms = ("--dataset", "patients", "--purpose", "A test", "--start-from", "table", "--rounds", "0")
+    federation.ask("north", "researcher", "study", "propose", "again", *terms)
+    federation.ask("north", "researcher", "study", "export", "again", "--out", "again", "--wait")
+    first, second = (
+        (federation.folder / name / "tables/performance.csv").read_text() for name in ("table-north", "again")
+    )
+    assert "AUC" in first
+    assert first == second, "a job measures the same test rows as the supervisor"
+    federation.wait_until("the jobs' pods are gone", lambda: not federation.list_study_pods())
 
 
 def test_approved_code_sees_only_its_data_and_resumes_after_its_site_was_deleted(federation: Federation) -> None:
@@ -273,6 +283,7 @@ def test_approved_code_sees_only_its_data_and_resumes_after_its_site_was_deleted
         federation.ask(site, "steward", *approve)
     federation.wait_until(f"block {HELD_HEIGHT}", lambda: federation.read_height("south", "code") >= HELD_HEIGHT)
 
+    assert "south-steward" in federation.ask("south", "steward", "site", "log", "--study", "code").stdout
     pod = "south-site-study-code"
     check_network(federation, pod)
 
