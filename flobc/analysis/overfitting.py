@@ -4,20 +4,57 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.joint_scoring import read_loss
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 
 _CLEAR_RISE = 1 / 10
 """Part of the best loss, and of its fall since the first model. The tutorial's overfitted model loses a quarter."""
 
 
+class Losses(NamedTuple):
+    """The validators' losses of the model of ``height``, and their mean loss of a ``constant`` answer, if known.
+
+    If a block has no single losses, ``mean`` repeats the median.
+    """
+
+    height: int
+    median: float
+    mean: float
+    constant: float | None
+
+
+def read_losses(block: Block) -> Losses | None:
+    """Return what a block states about its parent's model, or None."""
+    if block.header.loss is None:
+        return None
+    median = block.header.loss / SCORE_ONE
+    measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
+    if not measured:
+        return Losses(block.height - 1, median, median, None)
+    mean = statistics.fmean(read_loss(own.parent) for own in measured) / 2**LOSS_UNIT_BITS
+    constant = statistics.fmean(read_loss(own.constant) for own in measured) / 2**LOSS_UNIT_BITS
+    return Losses(block.height - 1, median, mean, constant or None)
+
+
+def describe_rise(first: Losses, best: Losses, last: Losses) -> str | None:
+    """Return a text if the loss has risen clearly above its best, or back above that of a constant answer.
+
+    >>> describe_rise(Losses(0, 0.7, 0.7, 0.6), Losses(5, 0.3, 0.3, 0.6), Losses(9, 0.5, 0.5, 0.6))
+    "The validators' loss rose from 0.3000 at height 5 to 0.5000 at height 9"
+    """
+    is_clear = _is_clear_rise(first, best, last)
+    constant = last.constant
+    # A model may never reach the constant answers of sites that have one class each, and still be good.
+    if constant is not None and last.mean > constant and (is_clear or best.mean <= constant):
+        return f"{_compare(best, last)}, and their mean, {last.mean:.4f}, is above a constant answer's {constant:.4f}"
+    return _compare(best, last) if is_clear else None
+
+
 def list_overfitting_advice(blocks: Sequence[Block], best_height: int) -> list[str]:
     """Return a text that recommends the model at ``best_height``, or none if the newest measured one is about as good.
-
-    The best model has the lowest median loss. The mean must have risen too, if blocks state it, because the median
-    also rises while the model learns the data of a single site.
 
     >>> list_overfitting_advice([], best_height=0)
     []
@@ -25,23 +62,27 @@ def list_overfitting_advice(blocks: Sequence[Block], best_height: int) -> list[s
     child = next((block for block in blocks if block.height == best_height + 1), None)
     if child is None or not best_height:  # a model that never improved has another problem than overfitting
         return []
-    compared = (blocks[0], child, blocks[-1])
-    first, best, last = (block.header.loss for block in compared)
-    if first is None or best is None or last is None or not _has_risen(first, best, last):
-        return []
-    if all(block.body.passes for block in compared) and not _has_risen(*map(_compute_mean_loss, compared)):
+    first, best, last = map(read_losses, (blocks[0], child, blocks[-1]))
+    if first is None or best is None or last is None or not _is_clear_rise(first, best, last):
         return []
     return [
-        f"The validators' loss rose from {best / SCORE_ONE:.4f} at height {best_height} to {last / SCORE_ONE:.4f} at "
-        f"height {blocks[-1].height - 1}, so the last model may overfit. flobc model export --height best writes the "
+        f"{_compare(best, last)}, so the last model may overfit. flobc model export --height best writes the "
         "earlier one."
     ]
+
+
+def _compare(best: Losses, last: Losses) -> str:
+    return (
+        f"The validators' loss rose from {best.median:.4f} at height {best.height} to {last.median:.4f} at height "
+        f"{last.height}"
+    )
+
+
+def _is_clear_rise(first: Losses, best: Losses, last: Losses) -> bool:
+    # The mean must have risen too, because the median also rises while the model learns the data of a single site.
+    return _has_risen(first.median, best.median, last.median) and _has_risen(first.mean, best.mean, last.mean)
 
 
 def _has_risen(first: float, best: float, last: float) -> bool:
     # Near 0, any ratio of two losses occurs by chance. After a trained first model, there may be no fall.
     return last - best > _CLEAR_RISE * max(first - best, abs(best))
-
-
-def _compute_mean_loss(block: Block) -> float:
-    return statistics.fmean(read_loss(own.parent) for own in block.body.passes[-1].measurements.values())

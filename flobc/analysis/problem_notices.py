@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, get_args
 
+from flobc.analysis.overfitting import Losses, read_losses
 from flobc.analysis.site_table import (
     SMALL_SHARE,
     WINDOW,
@@ -123,7 +124,7 @@ class BlockSymptoms:
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
     with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
     block. ``has_backstop``: whether the step was shortened although the model has learnt little. ``large_claims``:
-    the claimed numbers of examples that are far above what counts.
+    the claimed numbers of examples that are far above what counts. ``losses``: those of the parent's model.
     """
 
     height: int
@@ -134,6 +135,7 @@ class BlockSymptoms:
     served: tuple[bytes, ...]
     opposed: tuple[bytes, ...]
     large_claims: Mapping[bytes, int] = field(default_factory=dict)
+    losses: Losses | None = None
 
 
 @dataclass(frozen=True)
@@ -210,7 +212,9 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         for item, size, counted in _list_sizes(params.weights, block)
         if params.weights.weight_by == "examples" and size > _LARGE_CLAIM * counted
     }
-    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims)
+    return BlockSymptoms(
+        block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, read_losses(block)
+    )
 
 
 def _has_learnt(block: Block) -> bool:
@@ -225,15 +229,17 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     mappings = (signs.left_out, signs.small, signs.large_claims)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, values, keys])
+    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, values, keys, signs.losses])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, values, keys = json.loads(text)
+    height, is_scored, has_backstop, values, keys, losses = json.loads(text)
     left_out, small, large_claims = ({bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values)
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
-    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, large_claims)
+    return BlockSymptoms(
+        height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses and Losses(*losses)
+    )
 
 
 def _explain_exclusion(item: Decision) -> str | None:

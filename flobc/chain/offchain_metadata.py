@@ -40,6 +40,8 @@ class StudySummary:
     """What a checked proof says about a study. ``not_taking_part`` names the invited sites that are no ``members``.
 
     The proposer chose the ``purpose``, which can be any printable text. All names are letters, digits and hyphens.
+    ``departures`` has the signed reasons of sites that withdrew or failed, and ``results`` says where the results page
+    is. Only a study's folder has these two.
     """
 
     name: str
@@ -50,6 +52,9 @@ class StudySummary:
     dataset: str
     members: tuple[SiteNodes, ...]
     not_taking_part: tuple[str, ...]
+    held_out: tuple[str, ...] = ()
+    departures: Mapping[str, str] = field(default_factory=dict)
+    results: str = "results.html from flobc study export, which also says who withdrew"
 
 
 @dataclass(frozen=True)

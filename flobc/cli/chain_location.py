@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from flobc.chain.locations import open_location, parse_ledgers
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.click_extensions import argument, bundle, option, stack
@@ -17,6 +19,7 @@ from flobc.cli.run_directories import find_newest_run
 from flobc.cli.shared_options import ANY_PATH, FILE, PATH
 from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
+from flobc.model_export.folder import CHAIN, FOLDS, is_study_folder
 from flobc.protocol.genesis import Genesis
 from flobc.user_code.plugins import allow_rules
 
@@ -85,7 +88,29 @@ class ChainLocation:
     def open(self) -> ChainReader:
         """Open the chain. **Raises** UsageError, DataError, TransientError."""
         tls = self.read_tls()
-        return open_location(self.text, lambda: tls)
+        return open_location(str(self._find_study_chain() or self.text), lambda: tls)
+
+    def _find_study_chain(self) -> Path | None:
+        """Return the chain's file if PATH is a study's folder. **Raises** UsageError if that has none."""
+        path = self.path
+        if path is None or not os.access(path, os.X_OK) or not is_study_folder(path):
+            return None
+        if (path / FOLDS).is_dir():
+            raise UsageError(f"{path} is a series of studies; name one of the folders in {path / FOLDS}.")
+        if not (path / CHAIN).exists():
+            raise UsageError(f"{path} has no chain; only a site that has finished a training exports one.")
+        return path / CHAIN
+
+    def read_annotations(self, reader: ChainReader) -> Annotations:
+        """Return what the open chain's study, or the folder around it, says about it. **Raises** FlobcError."""
+        file = self._find_study_chain() or self.path
+        if file is not None and file.name == CHAIN and is_study_folder(file.parent):
+            from flobc.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
+
+            return read_export_annotations(file.parent, reader.genesis)
+        from flobc.studies.chain_study import read_annotations  # noqa: PLC0415 - as above
+
+        return read_annotations(reader, self.path)
 
     def open_for_command(self) -> ChainReader:
         """Like ``open``, but close the reader when the command ends. An open client of Kafka keeps reconnecting."""
@@ -102,7 +127,7 @@ class ChainLocation:
         """
         tls = self.read_tls()
         if self.path is not None:
-            return open_chain(self.path, watching=True)
+            return open_chain(self._find_study_chain() or self.path, watching=True)
         from flobc.chain.readers.remote_ledgers import watch_ledgers  # noqa: PLC0415
 
         return watch_ledgers(self.addresses, tls, genesis)

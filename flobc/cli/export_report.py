@@ -8,6 +8,7 @@ from typing import Any
 from flobc.cli.model_report import describe_study, show_study
 from flobc.site.study_export import ExportReport
 from flobc.site.study_results import Delivery, describe_absence
+from flobc.studies.recomputing import describe_recomputed
 
 
 def describe_export(report: ExportReport) -> dict[str, Any]:
@@ -21,6 +22,8 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
         **describe_study(outcome.study),
         "model": delivery.model and delivery.model.hex(),
         "has_chain": delivery.has_chain,
+        "height": delivery.height,
+        "recomputed": {name: report.recomputed for name, report in outcome.reports.items()},
         "signers": sorted(outcome.reports),
         "without_report": _list_absences(delivery),
         "ignored": list(map(str, outcome.ignored)),
@@ -34,8 +37,11 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
         outcome = delivery.outcome
         yield from show_study(outcome.study)
         if delivery.model is not None:
-            proof = "the best one of the verified chain" if delivery.has_chain else "the folder has no chain of it"
+            best = f"the best one of the verified chain, of round {delivery.height}"
+            proof = best if delivery.has_chain else "the folder has no chain of it"
             yield "model", f"{delivery.model.hex()[:12]}; {proof}"
+        if outcome.study.proposed.proposal.rounds:
+            yield "recomputed, as reported", describe_recomputed(outcome)
         yield "reports signed by", ", ".join(sorted(outcome.reports)) or "nobody"
         yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())
         yield from (("ignored", str(item)) for item in outcome.ignored)

@@ -32,9 +32,10 @@ from flobc.site.overview import DatasetView, Overview, StudyView
 from flobc.studies.consent import compute_trainer_budget
 from flobc.studies.policy import FEWEST_EXAMPLES
 from flobc.studies.proposals import SCHEMA, ProposedStudy, find_options
+from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
 from flobc.task_api.train_settings import decode_train_settings
-from flobc.text.formatting import show_count
+from flobc.text.formatting import show_count, show_size
 from flobc.user_code.importing import REQUIREMENTS
 
 SHORT_DIGITS = 32
@@ -416,7 +417,8 @@ def _list_cautions(review: Review) -> Iterator[str]:
 def _list_training_cautions(review: Review) -> Iterator[str]:
     proposal = review.study.proposal
     if proposal.keep_updates:
-        yield "each validator keeps all updates, and can give them to an auditor"
+        size_bytes = count_update_bytes(proposal)
+        yield f"each validator keeps all updates ({show_size(size_bytes)}), and can give them to an auditor"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
     for name, size in proposal.sizes.items():

@@ -9,10 +9,11 @@ from collections.abc import Sequence
 import numpy as np
 
 from flobc.analysis.contribution import Account, ContributionTotals, Statement
-from flobc.analysis.problem_notices import Notice, decode_symptoms, find_notices
+from flobc.analysis.overfitting import Losses, describe_rise
+from flobc.analysis.problem_notices import Advice, Notice, decode_symptoms, find_notices
 from flobc.analysis.site_table import WINDOW, BlockFigures, SiteTable, SiteTotals
 from flobc.chain.offchain_metadata import SiteNodes
-from flobc.explorer.sqlite_index import Index
+from flobc.explorer.sqlite_index import Index, Row
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
 
@@ -49,6 +50,25 @@ def read_notices(index: Index, table: SiteTable | None) -> list[Notice]:
     """Return the notices that hold after the newest indexed block."""
     rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - WINDOW)
     return find_notices([decode_symptoms(row["found"]) for row in rows], table)
+
+
+def find_losses(index: Index, height: int) -> Losses | None:
+    """Return what the valid block of this height states about its parent's model, or None."""
+    row = index.select_one("SELECT found FROM signs WHERE height = ?", height)
+    return None if row is None else decode_symptoms(row["found"]).losses
+
+
+def list_loss_advice(index: Index, curve: Sequence[Row]) -> list[Advice]:
+    """Return what to do if the newest loss is clearly above the lowest one of the drawn ``curve``."""
+    losses = {row["height"]: row["loss"] for row in curve if row["loss"] is not None}
+    if not losses:
+        return []
+    heights = (min(losses), min(losses, key=losses.__getitem__), index.height)
+    first, best, last = (find_losses(index, height) for height in heights)
+    if first is None or best is None or last is None or not (rise := describe_rise(first, best, last)):
+        return []
+    sentence = "Use the best model and not the newest one, because the validators' loss has risen."
+    return [Advice("rising_loss", sentence, [f"{rise}."])]
 
 
 def count_summable(index: Index, last: int) -> int:

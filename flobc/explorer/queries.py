@@ -154,6 +154,13 @@ class Queries:
         )
         return [row["outcome"] for row in rows]
 
+    def count_missed(self, trainer: bytes) -> tuple[int, int]:
+        """Return how many valid blocks have no update of a trainer, and the number of all valid blocks."""
+        (row,) = self._index.select(
+            "SELECT TOTAL(height NOT IN (SELECT height FROM updates WHERE trainer = ?)), COUNT(*) FROM signs", trainer
+        )
+        return int(row[0]), row[1]
+
     def read_trust(self, trainer: bytes) -> Row | None:
         """Return a trainer's newest trust, or None."""
         return self._index.select_one("SELECT * FROM trust WHERE trainer = ? ORDER BY height DESC LIMIT 1", trainer)

@@ -44,8 +44,17 @@ def describe_member(
     outcomes: Sequence[str],
     *,
     has_small_share: bool = False,
+    missed: tuple[int, int] = (0, 0),
+    departure: str = "",
 ) -> MemberStanding:
-    """Return the standing of a study's site, for readers who know nothing about the chain's rules."""
+    """Return the standing of a study's site, for readers who know nothing about the chain's rules.
+
+    It has ``missed`` so many of so many rounds. ``departure`` says that it withdrew or failed, and why.
+    """
+    count, rounds = missed
+    gaps = f" It missed {count} of {show_count(rounds, 'round')}." if count else ""
+    if departure:
+        return MemberStanding("bad", "Left the study", f"It {departure.removesuffix('.')}.{gaps}")
     if core is not None and member.trainer not in core.trainers:
         return MemberStanding("bad", "Removed", "The validators have removed it from the training.")
     if absence is not None:
@@ -54,15 +63,16 @@ def describe_member(
             if absence.last_height is None
             else f"Its last update was in round {absence.last_height}"
         )
-        return MemberStanding("bad", "Absent", f"{since}. {_ABSENCES[absence.cause]}")
+        return MemberStanding("bad", "Absent", f"{since}. {_ABSENCES[absence.cause]}{gaps}")
     if not outcomes:
         return MemberStanding("soft", "No update yet", "No round has had an update from it.")
     used = outcomes.count("accepted")
     tone, words = _rate(used, len(outcomes), has_small_share)
     reason = f"{used} of its last {show_count(len(outcomes), 'update')} went into the model"
-    return MemberStanding(
-        tone, words.capitalize(), f"{reason}, with a small weight." if has_small_share else f"{reason}."
-    )
+    if 2 * count > rounds:
+        tone, words = "bad", "mostly absent"
+    weight = ", with a small weight" if has_small_share else ""
+    return MemberStanding(tone, words.capitalize(), f"{reason}{weight}.{gaps}")
 
 
 def _rate(used: int, updates: int, has_small_share: bool) -> tuple[str, str]:

@@ -7,6 +7,7 @@ import math
 import threading
 import time
 from collections.abc import Collection, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -21,7 +22,7 @@ from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
 from flobc.errors import FlobcError, VerificationError
-from flobc.explorer.contributions_and_notices import IndexedSites, read_notices
+from flobc.explorer.contributions_and_notices import IndexedSites, find_losses, list_loss_advice, read_notices
 from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
 from flobc.explorer.queries import Queries
 from flobc.explorer.sqlite_index import Index, Row
@@ -35,6 +36,7 @@ from flobc.protocol.joint_scoring import count_doubted
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import LightClient
+from flobc.studies.participation import describe_delivered
 from flobc.version import __version__
 
 PAGE = 200
@@ -191,6 +193,7 @@ class Explorer:
         }
         self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
         self._kept_overview: tuple[object, Markup] | None = None
+        self._delivered = ""
 
     @property
     def configuration(self) -> Configuration:
@@ -320,7 +323,7 @@ class Explorer:
             "sealing": self._client.get_configuration(self.index.height),
             "totals": self.queries.read_totals(),
             "broken": self.queries.list_broken(),
-            "notices": list_advice(notices, self.annotations),
+            "notices": list_advice(notices, self.annotations) + list_loss_advice(self.index, self.queries.read_curve()),
             "noticed": {key for notice in notices for key in notice.parties},
         }
 
@@ -336,9 +339,18 @@ class Explorer:
             "sites": self.describe_sites(),
             "rate": self.queries.measure_rate(),
             "headline": self._find_headline(health["blocks"]),
+            "losses": find_losses(self.index, self.index.height),
+            "delivered": self._describe_delivered(),
             "learning_charts": self.draw_learning(TALL_HEIGHT),
             **self._describe_shares(trainers, health["noticed"]),
         }
+
+    def _describe_delivered(self) -> str:
+        if self.annotations.study is not None and self.index.height == self.annotations.rounds and not self._delivered:
+            # The page already says if the source is unreachable or invalid.
+            with suppress(FlobcError), closing(self.reader.reopen()) as reader:
+                self._delivered = describe_delivered(reader)
+        return self._delivered
 
     def _describe_shares(self, trainers: Collection[bytes], noticed: Collection[bytes]) -> dict[str, Any]:
         """Return the shares of as many trainers as fit. Those with a notice get up to half of the rows first."""
@@ -370,6 +382,8 @@ class Explorer:
                     absences.get(item.trainer),
                     outcomes(item.trainer),
                     has_small_share=item.trainer in small,
+                    missed=self.queries.count_missed(item.trainer),
+                    departure=study.departures.get(item.name, ""),
                 ),
             )
             for item in study.members

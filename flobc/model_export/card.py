@@ -22,12 +22,11 @@ from flobc.errors import FlobcError
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.params import PICO
 from flobc.studies.chain_study import read_annotations
-from flobc.text.formatting import build_table
+from flobc.studies.participation import list_study_facts
+from flobc.text.formatting import build_table, escape_markdown
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
-_MARKUP = re.compile(r"[!-+/:-@\[-`{-~]")
-"""ASCII punctuation except commas, hyphens and full stops. After a backslash, Markdown shows it as it is."""
 _RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
 
 
@@ -59,7 +58,9 @@ def build_card(
         _describe_sites(reader, annotations.sites or sites, manifest["height"]),
         begun[start:],
         _describe_outputs(manifest.get("encoding", {})),
-        _describe_results(results, manifest["task"]),
+        _describe_results(results, manifest["task"])
+        if annotations.study is None
+        else _describe_study_results(reader, annotations),
         _describe_validation(reader, manifest["height"]),
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
@@ -70,7 +71,7 @@ def build_card(
 
 
 def _describe_study(study: StudySummary) -> str:
-    purpose = _MARKUP.sub(r"\\\g<0>", study.purpose)
+    purpose = escape_markdown(study.purpose)
     members = ", ".join(f"{item.name} ({item.roles})" for item in study.members)
     paragraphs = [
         "## Study",
@@ -119,6 +120,14 @@ def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> 
         )
     table = "\n".join(build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results)))
     return f"## Results\n\n{opening}\n\n{table}"
+
+
+def _describe_study_results(reader: ChainReader, annotations: Annotations) -> str:
+    facts = "\n".join(f"- {name.capitalize()}: {value}." for name, value in list_study_facts(reader, annotations))
+    return (
+        "## Results\n\nEach site measures the model that the study delivers, and signs its figures. A site that has "
+        f"trained uses only its test rows, because its whole table would give results that are too good.\n\n{facts}"
+    )
 
 
 def _describe_validation(reader: ChainReader, height: int) -> str:

@@ -6,6 +6,7 @@ MANIFEST = "flobc.json"
 VECTOR = "flobc.vector"
 BLOCKS = "flobc.blocks"
 GENESIS = "genesis"
+CHAIN = "chain.flobc.zip"
 REPORTS = "reports"
 FOLDS = "studies"
 

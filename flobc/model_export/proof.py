@@ -248,7 +248,8 @@ def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) 
     return report
 
 
-def _read_blocks(folder: Path) -> Iterator[Block]:
+def read_folder_blocks(folder: Path) -> Iterator[Block]:
+    """Yield the unchecked blocks of a model's folder. **Raises** DataError, OSError."""
     size_bytes = (folder / BLOCKS).stat().st_size
     with (folder / BLOCKS).open("rb") as file:
         while length := file.read(_LENGTH_BYTES):
@@ -264,7 +265,7 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
     updates = 0
     heights = range(0)
     last = None
-    for block in _read_blocks(folder):
+    for block in read_folder_blocks(folder):
         if last is not None and block.header.parent != compute_header_digest(last):
             raise DataError(f"block {block.height} in {BLOCKS} does not follow block {last.height}")
         require_quorum(genesis, known, block.header, block.certificate)

@@ -41,7 +41,8 @@ from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.studies.chain_study import read_annotations
-from flobc.text.formatting import build_table
+from flobc.studies.participation import list_study_facts
+from flobc.text.formatting import build_table, escape_markdown
 
 SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
@@ -80,6 +81,7 @@ class ChainSummary:
     sites: SiteTests | None = None
     masks: SampleMasks | None = None
     site_table: SiteTable | None = None
+    study_facts: tuple[tuple[str, str], ...] = ()
 
     def get_name(self, key: bytes) -> str:
         """Return a trainer's name, or else the beginning of its key."""
@@ -91,10 +93,13 @@ def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annota
     return tuple(list_sentences(watch.list_notices() + absent, annotations))
 
 
-def read_summary(reader: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
+def read_summary(
+    reader: ChainReader, path: Path, progress: Progress | None = None, annotations: Annotations | None = None
+) -> ChainSummary:
     """Read a chain's log and return the data of its report.
 
-    ``progress`` is called after each block with the number of finished blocks and of all blocks.
+    ``progress`` is called after each block with the number of finished blocks and of all blocks. The default
+    ``annotations`` are those of the chain's study, or of its directory ``path``.
 
     **Raises** DataError if the chain is damaged, or if its log lacks the records of the newest blocks.
     """
@@ -107,7 +112,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     outcomes: Counter[str] = Counter()
     tally = contribution.ContributionTotals(genesis)
     start = state.height
-    annotations = read_annotations(reader, path)
+    annotations = annotations or read_annotations(reader, path)
     watch = NoticeWatch(state.params, sites=annotations.sites)
     log_bytes = 0
     for step in fold_log(state, reader.records()):
@@ -149,6 +154,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         virtual_ms=_load_virtual_times(path),
         sites=load_site_tests(annotations.run),
         site_table=watch.build_table(genesis.metric_name),
+        study_facts=tuple(list_study_facts(reader, annotations)),
         masks=load_masks(annotations.run),
     )
 
@@ -238,6 +244,7 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "site_table": summary.site_table and asdict(summary.site_table),
         "outcomes": summary.outcomes,
         "notices": summary.notices,
+        **({"study_facts": dict(summary.study_facts)} if summary.study_facts else {}),
         "statement": None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement),
     }
 
@@ -363,6 +370,8 @@ def _describe_contributions(summary: ChainSummary) -> list[str]:
 
 def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], command: str) -> str:
     lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
+    if summary.study_facts:
+        lines += ["## Study", "", *(f"- {name}: {escape_markdown(value)}" for name, value in summary.study_facts), ""]
     if summary.notices:
         lines += ["## Notices", "", *(f"- {sentence}" for sentence in summary.notices), ""]
     lines += [*_build_sites(summary.site_table, summary.sites), *_build_outcomes(summary), *_build_rounds(summary)]

@@ -10,7 +10,7 @@ from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, Reason
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
 from flobc.task_api.train_settings import decode_budget, decode_train_settings
@@ -59,11 +59,7 @@ def describe_training(
 
     **Raises** VerificationError if a block is not certified.
     """
-    blocks = [
-        require_certified(reader.light_client, block, each)
-        for each in range(max(1, reader.first), reader.height + 1)
-        if (block := reader.block(each)) is not None and has_body(block)
-    ]
+    blocks = read_bodies(reader)
     model = f"the model of round {height}" if height else "the model from before the first round"
     sentences = [
         *describe_task(reader.genesis),
@@ -72,11 +68,27 @@ def describe_training(
         *_describe_rules(reader),
         f"The results are those of {model}, which was chosen by the loss on the validation rows.",
     ]
+    if few := sum(any(item.reason is Reason.TOO_FEW for item in block.body.decisions) for block in blocks):
+        sentences.append(
+            f"The model took no step in {show_count(few, 'round')}, because fewer updates than the agreed minimum "
+            "were usable."
+        )
     if len(blocks) < reader.height:
         sentences.append(f"Who took part is known for only {show_count(len(blocks), 'round')}; the others were pruned.")
     table = read_site_table(reader, sites, reader.height)
     findings = {row.site: (row.remark,) for row in (table.rows if table else ()) if row.remark}
-    return tuple(sentences), {site.name: _list_remarks(blocks, site) + findings.get(site.name, ()) for site in sites}
+    return tuple(sentences), {
+        site.name: list_site_remarks(blocks, site) + findings.get(site.name, ()) for site in sites
+    }
+
+
+def read_bodies(reader: ChainReader) -> list[Block]:
+    """Return the stored blocks that have their bodies. **Raises** VerificationError."""
+    return [
+        require_certified(reader.light_client, block, each)
+        for each in range(max(1, reader.first), reader.height + 1)
+        if (block := reader.block(each)) is not None and has_body(block)
+    ]
 
 
 def _describe_split(genesis: Genesis) -> list[str]:
@@ -114,10 +126,11 @@ def _describe_rules(reader: ChainReader) -> list[str]:
     ]
 
 
-def _list_remarks(blocks: Sequence[Block], site: SiteNodes) -> tuple[str, ...]:
+def list_site_remarks(blocks: Sequence[Block], site: SiteNodes) -> tuple[str, ...]:
+    """Return how often a site was absent or left out. That too few others were usable (ROUND-19) is neither."""
     counts: Counter[str] = Counter()
     for block in blocks:
-        shares = [item.share for item in block.body.decisions if item.trainer == site.trainer]
-        if not any(shares):
-            counts["its update was left out" if shares else "absent"] += 1
+        own = [item for item in block.body.decisions if item.trainer == site.trainer]
+        if not any(item.share or item.reason is Reason.TOO_FEW for item in own):
+            counts["its update was left out" if own else "absent"] += 1
     return tuple(f"{what} in {count} of {show_count(len(blocks), 'round')}" for what, count in sorted(counts.items()))

@@ -10,13 +10,12 @@ from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import require_chain_id, verify_chain
 from flobc.errors import DataError, IncompleteError
+from flobc.model_export.folder import CHAIN
 from flobc.model_export.proof import verify_model
 from flobc.protocol.genesis import get_chain_id
 from flobc.site.directory import MODEL
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.proof import StartedStudy
-
-CHAIN = "chain.flobc.zip"
 
 
 def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:

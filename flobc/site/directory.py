@@ -7,6 +7,7 @@
     DIR/requests/QUEUE/       what commands ask for    DIR/public/          what commands read, and the results
     DIR/studies/NAME/         a running study          DIR/logs/NAME/       the logs of an ended one
     DIR/jobs/NAME/            a running check          DIR/models/NAME/     large models that studies start from
+    DIR/updates/              updates for an auditor
 
 The policy and the secrets are also values of the site's Helm chart.
 """

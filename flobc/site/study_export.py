@@ -13,25 +13,28 @@ The folder of a series has its own page, and such a folder for each of its studi
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, LocalProtocolError, UsageError, VerificationError
-from flobc.model_export.folder import FOLDS, REPORTS
+from flobc.model_export.folder import CHAIN, FOLDS, REPORTS
 from flobc.protocol.encoding import encode
-from flobc.report.results_page import check_results, render_results
+from flobc.protocol.genesis import Genesis
+from flobc.report.results_page import PAGE, check_results, render_results
 from flobc.results.results import Results
 from flobc.site.audit_log import describe_body
-from flobc.site.delivered_files import CHAIN, verify_result
+from flobc.site.delivered_files import verify_result
 from flobc.site.directory import MODEL
-from flobc.site.study_results import Delivery, build_results, build_series_results, read_delivery
+from flobc.site.study_results import Delivery, build_results, build_series_results, describe_absence, read_delivery
+from flobc.studies.chain_study import build_annotations
 from flobc.studies.documents import decode_document, encode_document, require
 from flobc.studies.proof import StartedStudy, StudyProof, read_proof
 from flobc.studies.records import BoardRecord, Report, Status, Stop, decode_body, format_figures
-from flobc.studies.reports import IgnoredReport, OutcomeProof, read_outcome
+from flobc.studies.reports import IgnoredReport, Outcome, OutcomeProof, read_outcome
 
 _FOLDERS: dict[str, type[Report | Status | Stop]] = {REPORTS: Report, "statuses": Status, "stop": Stop}
 _IGNORED = "ignored.json"
@@ -102,16 +105,38 @@ class ExportError(VerificationError):
         self.args = (f"the study's folder breaks {_RULE}: {message}",)
 
 
-def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
+def read_export_annotations(folder: Path, genesis: Genesis) -> Annotations:
+    """Return what a study's folder says about its chain, with the signed withdrawals. **Raises** DataError."""
+    try:
+        outcome = _read_outcome(folder, None)
+        require(outcome.study.genesis == genesis, "its chain is of another study")
+    except (UsageError, OSError) as error:
+        problem = str(error).partition(";")[0].removesuffix(".")
+        raise DataError(f"{folder} is no valid folder of a study ({problem}); export the study again.") from error
+    departures = {
+        name: describe_absence(outcome, name)
+        for name, status in outcome.statuses.items()
+        if name in outcome.study.consents and status.state != "finished"
+    }
+    annotations = build_annotations(outcome.study)
+    assert annotations.study is not None
+    return replace(annotations, study=replace(annotations.study, departures=departures, results=str(folder / PAGE)))
+
+
+def _read_outcome(folder: Path, federation_id: bytes | None) -> Outcome:
     proof = decode_document(StudyProof, (folder / STUDY).read_bytes(), STUDY)
     study = read_proof(proof, federation_id)
     paths = ((cls, path) for name, cls in _FOLDERS.items() for path in sorted((folder / name).glob("[!.]*")))
     records = tuple(_read_record(cls, path, study) for cls, path in paths)
     has_ignored = (folder / _IGNORED).exists()
     ignored = decode_document(_Ignored, (folder / _IGNORED).read_bytes(), _IGNORED).reports if has_ignored else ()
-    outcome = read_outcome(OutcomeProof(proof, records, ignored), federation_id)
+    return read_outcome(OutcomeProof(proof, records, ignored), federation_id)
+
+
+def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
+    outcome = _read_outcome(folder, federation_id)
     if has_chain := (folder / CHAIN).exists() or (folder / MODEL).exists():
-        verify_result(study, folder)
+        verify_result(outcome.study, folder)
     delivery = read_delivery(outcome, folder / CHAIN if has_chain else None)
     results = build_results(delivery)
     return ExportReport((delivery,), results, tuple(check_results(results, folder)))

@@ -8,6 +8,7 @@ there, so the site follows no link out of that folder, and verifies the model th
     input/plan.json         what the nodes need to know     work/progress.json   what the supervisor sees
     input/files/SETTING     the file of FLOBC_SETTING       work/result.zip      the model's folder and the chain
     input/...               the same as a job's             work/measurement.json
+                                                            work/updates.zip     the chain with readable updates
                                                             work/NODE/           a node's data
     input/ROLE.key          the key of a node               work/NODE.log        its log
 """
@@ -46,6 +47,7 @@ PLAN = "plan.json"
 PROGRESS = "progress.json"
 RESULT = "result.zip"
 MEASUREMENT = "measurement.json"
+KEPT_UPDATES = "updates.zip"
 NODES = ("explorer", "trainer", "validator", "ledger", "redis")
 """The processes of a study, in the order in which they are stopped."""
 _MAX_PROGRESS_BYTES = 1 << 18
@@ -89,6 +91,7 @@ class Progress(BaseModel):
         failure: Why the supervisor ends.
         site_table: The table of sites, at a recent block.
         has_other_data: Whether the supervisor ends because the data set is not the one in its plan.
+        has_invalid_chain: Whether it ends because the full verification has failed.
     """
 
     height: int | None = None
@@ -98,6 +101,7 @@ class Progress(BaseModel):
     failure: str | None = None
     site_table: SiteTable | None = None
     has_other_data: bool = False
+    has_invalid_chain: bool = False
 
 
 def get_node(work: Path, name: str) -> DetachedProcess:
@@ -209,6 +213,17 @@ class StudyFolder:
             raise
         except Exception as error:  # the errors of zipfile for a damaged file have no common class
             raise DataError(f"The study's result is damaged ({describe_origin(error)}).") from error
+
+    def take_updates(self, out: Path) -> bool:
+        """Move the auditor's file to ``out`` in a private folder, and return whether it is there now."""
+        taken = self.root / KEPT_UPDATES  # here, the study's code cannot replace it with a link after the check
+        with suppress(FileNotFoundError):
+            (self.work / KEPT_UPDATES).rename(taken)
+        if taken.is_file() and not taken.is_symlink():
+            out.parent.mkdir(0o700, exist_ok=True)
+            taken.rename(out)
+            sync_directory(out.parent)
+        return out.exists()
 
     def remove(self, logs: Path) -> None:
         """Delete the keys and data of a stopped study, and keep its logs in ``logs``."""

@@ -15,6 +15,7 @@ from flobc.results.figures import parse_figures
 from flobc.results.results import Results, SiteResult
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.documents import require
+from flobc.studies.recomputing import describe_recomputed
 from flobc.studies.records import Gap
 from flobc.studies.reports import IgnoredReport, Outcome, find_reported_model
 
@@ -36,6 +37,7 @@ class Delivery:
     methods: tuple[str, ...]
     remarks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     has_chain: bool = False
+    height: int | None = None
 
 
 def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
@@ -53,7 +55,7 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         height = choose_height(reader)
         model = reader.require_block(height).header.model if height else study.genesis.initial_model
         methods, remarks = describe_training(reader, build_annotations(study).sites, height)
-    return Delivery(_ignore_others(outcome, model), model, methods, remarks, has_chain=True)
+    return Delivery(_ignore_others(outcome, model), model, methods, remarks, has_chain=True, height=height)
 
 
 def _ignore_others(outcome: Outcome, model: bytes | None) -> Outcome:
@@ -101,6 +103,7 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
         f"Each site was held out in turn. The others trained a model for {proposal.rounds} rounds, and chose the best "
         "round on their own validation patients. The held-out site then measured this model."
     )
+    recomputed = ((f"recomputed without {name}", describe_recomputed(fold.outcome)) for name, fold in by_site.items())
     trained = (f"Without {name}: {', '.join(fold.outcome.study.trainers)}." for name, fold in by_site.items())
     return Results(
         title=proposal.series,
@@ -109,7 +112,11 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
         sites=tuple(sites),
         methods=(*describe_task(proposal.genesis), design, f"These sites trained. {' '.join(trained)}"),
         notes=tuple(dict.fromkeys(note for fold in folds for note in (*_list_notes(fold), *_list_departures(fold)))),
-        provenance=(_name_federation(folds[0]), *((f"study {each.proposal.name}", each.id.hex()) for each in studies)),
+        provenance=(
+            _name_federation(folds[0]),
+            *((f"study {each.proposal.name}", each.id.hex()) for each in studies),
+            *recomputed,
+        ),
     )
 
 
@@ -161,6 +168,9 @@ def _list_notes(delivery: Delivery) -> Iterator[str]:
             "No study of this federation delivered the earlier model, so the sites cannot tell whether their patients "
             "trained it. If they did, the results are too good."
         )
+    if delivery.height == 0:
+        first = "an untrained model" if proposal.start is None else "the earlier model unchanged"
+        yield f"No round of {proposal.name} lowered the validators' loss, so the study delivers {first}."
     if proposal.rounds and not delivery.has_chain:
         yield (
             f"This page was made without the chain of {proposal.name}, so it does not say who missed a round. A site "
@@ -192,6 +202,7 @@ def _list_provenance(delivery: Delivery) -> Iterator[tuple[str, str]]:
     yield "study", f"{study.proposed.id.hex()}, proposed by {study.proposed.proposer}"
     if study.proposed.proposal.rounds:
         yield "chain", get_chain_id(study.genesis).hex()
+        yield "recomputed from the updates", describe_recomputed(delivery.outcome)
     if delivery.model is not None:
         yield "model", delivery.model.hex()
     if releases := sorted({report.software for report in delivery.outcome.reports.values()}):

@@ -87,6 +87,7 @@ def build_annotations(study: StartedStudy) -> Annotations:
             if name in study.trainers
         ),
         not_taking_part=tuple(name for name in proposal.sites if name not in study.consents),
+        held_out=tuple(name for name in proposal.held_out if name in study.consents),
     )
     return Annotations(study.names, rounds=proposal.rounds, study=summary, sites=summary.members)
 

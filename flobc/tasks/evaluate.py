@@ -19,25 +19,31 @@ from flobc.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
 from flobc.data.task_uri import list_classes
 from flobc.errors import DataError
 from flobc.frameworks.pytorch.task import TorchTask
-from flobc.task_api.task import Examples, Splits
+from flobc.task_api.task import Examples, Splits, concatenate
 from flobc.tasks.exported_model import ExportedModel
 from flobc.tasks.own_data import choose_metrics
+from flobc.tasks.training_overlap import Training, find_overlap
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
 class Results:
-    """The ``rows`` of :func:`~flobc.data.site_results.measure_all`, and ``notes`` that explain them."""
+    """The ``rows`` of :func:`~flobc.data.site_results.measure_all`, and ``notes`` that explain them.
+
+    ``test_rows`` are the same for the test examples of the data that has trained the model, if there is any.
+    """
 
     rows: list[dict[str, Any]]
     notes: list[str]
+    test_rows: list[dict[str, Any]]
 
 
-def evaluate_export(model: Path, data: Path, site_column: str = "") -> Results:
+def evaluate_export(model: Path, data: Path, site_column: str = "", training: Training | None = None) -> Results:
     """Return the results of an exported model on a table, a folder of tables, or a folder with images by class.
 
     Each table of a folder is a site, and so is each value of ``site_column``. The loss has no class weights.
+    Data that is recognised from the ``training`` is logged as a warning.
 
     **Raises** DataError if the model was not trained with ``--data``, or ``data`` is not what it was trained on.
     """
@@ -50,7 +56,22 @@ def evaluate_export(model: Path, data: Path, site_column: str = "") -> Results:
     metrics, notes = choose_metrics(exported.encoding, scored.labels)
     loss = "cross_entropy" if classes else "mse"
     task = TorchTask(model.name, _Passing, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
-    return Results(measure_all(task, task.initial_vector(0), scored, sites), notes)
+    vector = task.initial_vector(0)
+    overlap = find_overlap(exported, training, data)
+    for warning in overlap.list_warnings():
+        logger.warning("%s", warning)
+    if overlap.unknown:
+        notes.append(f"FLoBC cannot tell whether examples of {', '.join(overlap.unknown)} trained this model")
+    test_rows = []
+    if tested := {name: splits for name, splits in overlap.trained.items() if len(splits.test)}:
+        test = concatenate([exported.score_examples(splits.test) for splits in tested.values()])
+        groups = np.concatenate([_name_tested(name, splits) for name, splits in tested.items()])
+        test_rows = measure_all(task, vector, test, None if sites is None else groups)
+    return Results(measure_all(task, vector, scored, sites), notes, test_rows)
+
+
+def _name_tested(name: str, splits: Splits) -> npt.NDArray[np.str_]:
+    return np.full(len(splits.test), Path(name).stem) if splits.test_groups is None else splits.test_groups
 
 
 class _Passing(nn.PReLU):

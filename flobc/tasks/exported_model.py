@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from flobc.data.task_uri import is_pretrained
 from flobc.frameworks.huggingface import find_model_class
 from flobc.frameworks.pytorch.huggingface_files import load_files
 from flobc.frameworks.pytorch.objectives import find_scores
+from flobc.task_api.task import Examples
 from flobc.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.tasks.own_data import build_module, has_text
 from flobc.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, drop_padding
@@ -56,6 +57,19 @@ class ExportedModel:
         module = build_module(self.encoding, self._pretrained)
         load_exported_tensors(self._path, module)
         return module.eval()
+
+    @property
+    def pretrained_encoder(self) -> Callable[[Any], npt.NDArray[np.float32]] | None:
+        """What converts an image to a pretrained model's input, or None for another model."""
+        return None if self._pretrained is None else self._pretrained.encode_picture
+
+    def score_examples(self, examples: Examples) -> Examples:
+        """Return examples from ``load_own`` with the outputs as their features. **Shapes**: (N, outputs)."""
+        if self.encoding.get("pictures"):
+            outputs = self._score(np.asarray(examples[rows].features) for rows in _split(len(examples), _LARGE_INPUTS))
+        else:
+            outputs = self.score_rows(np.asarray(examples.features))
+        return Examples(outputs.numpy(), examples.labels)
 
     def score_rows(self, inputs: npt.NDArray[Any]) -> Tensor:
         """Return the outputs for the result of ``TableEncoding.encode``. **Shapes**: (N, outputs)."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -37,3 +38,8 @@ def show_size(size: float) -> str:
         size = size / 1024
         exponent = exponent + 1
     return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"
+
+
+def escape_markdown(text: str) -> str:
+    """Return another party's text so that Markdown shows it as it is."""
+    return re.sub(r"[!-+/:-@\[-`{-~]", r"\\\g<0>", text)  # ASCII punctuation except commas, hyphens and full stops

@@ -246,7 +246,7 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
     with closing(location.open()) as reader, show_steps("reading", console) as progress:
-        summary = read_summary(reader, root, progress)
+        summary = read_summary(reader, root, progress, location.read_annotations(reader))
     write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", root.name]))
     last = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {

@@ -13,7 +13,6 @@ from flobc.cli.shared_options import DEFAULT_PORT, PORT, genesis_option
 from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
-from flobc.studies.chain_study import read_annotations
 
 
 @command(example="explorer ledger-0:7100 --genesis chain")
@@ -40,7 +39,7 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
     from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
 
     try:
-        annotations = read_annotations(reader, location.path)
+        annotations = location.read_annotations(reader)
     except TransientError:  # the explorer itself waits for the ledgers
         console.warn("No ledger answers, so the pages will lack a study's names; start again later to see them.")
         annotations = Annotations() if location.path is None else find_annotations(location.path)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import csv
 import io
+import json
 import tempfile
+from collections import deque
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.analysis.site_table import read_block_figures
 from flobc.chain.best_model import describe_best, find_best
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
@@ -26,13 +30,17 @@ from flobc.cli.run_directories import check_parent_folder, require_unused
 from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import ValueType, path, whole
+from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model, read_model
+from flobc.model_export.folder import BLOCKS, MANIFEST
+from flobc.model_export.proof import read_folder_blocks
 from flobc.ops.polling import wait_until
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.preparation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
+from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.task_api.capabilities import (
     DataDependentTask,
@@ -43,6 +51,9 @@ from flobc.task_api.capabilities import (
 )
 from flobc.task_api.task import DataSource, Splits, Task
 from flobc.tasks.task_code import get_agreed_task
+
+if TYPE_CHECKING:
+    from flobc.tasks.training_overlap import Training
 
 Height = int | Literal["best"] | None
 _NUMBER = whole(0)
@@ -234,8 +245,8 @@ def evaluate(
     if given is not None and (given.suffix == ".safetensors" or (given / "flobc.json").exists()):
         if data is None or height is not None:
             raise UsageError(f"{given.name} is one exported model, so it needs --data and takes no --height.")
-        results = evaluate_export(given, data, partition_by or "")
-        print_results(results.rows, results.notes, console)
+        results = evaluate_export(given, data, partition_by or "", _read_training(given))
+        print_results(results.rows, results.notes, console, results.test_rows)
         return
     reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
     height = choose_height(reader, height, given, console)
@@ -260,8 +271,26 @@ def evaluate(
             export_folder(reader, file := Path(folder, "model"), height, task)
         else:
             export_model(reader, file := Path(folder, "model.safetensors"), height, task=task)
-        results = evaluate_export(file, data, partition_by or "")
-    print_results(results.rows, results.notes, console)
+        height = reader.height if height is None else height
+        training = _read_training(file, reader.block(height) if height else None)
+        results = evaluate_export(file, data, partition_by or "", training)
+    print_results(results.rows, results.notes, console, results.test_rows)
+
+
+def _read_training(export: Path, block: Block | None = None) -> Training | None:
+    """Return how an exported model was trained, or None if its files do not say so. ``block`` is the model's."""
+    from flobc.tasks.training_overlap import Training  # noqa: PLC0415 - loads torch
+
+    try:
+        manifest = json.loads((export / MANIFEST if export.is_dir() else export.with_suffix(".json")).read_bytes())
+        kind, _, options = str(manifest["task"]).partition(":")
+        if kind != PREFIX or not manifest["height"]:
+            return None
+        if block is None and (export / BLOCKS).is_file():
+            block = next(iter(deque(read_folder_blocks(export), maxlen=1)), None)
+        return Training(parse_data_name(options), None if block is None else read_block_figures(block))
+    except (OSError, ValueError, KeyError, TypeError, UsageError):  # the tensors alone can still be measured
+        return None
 
 
 def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
@@ -278,15 +307,22 @@ def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: S
     return measure_all(task, read_model(reader, height), splits.test, splits.test_groups)
 
 
-def print_results(rows: list[dict[str, Any]], notes: list[str], console: Console) -> None:
-    """Print rows with a site, its number of examples, and metrics."""
-    known = [{name: replace_infinite(value) for name, value in row.items()} for row in rows]
+def print_results(
+    rows: list[dict[str, Any]], notes: list[str], console: Console, test_rows: Sequence[dict[str, Any]] = ()
+) -> None:
+    """Print rows with a site, its number of examples, and metrics. Those of the test examples alone come first."""
+    known = {
+        key: [{name: replace_infinite(value) for name, value in row.items()} for row in part]
+        for key, part in (("sites", rows), ("test_examples", test_rows))
+        if part
+    }
+    rows = [*(row | {"site": f"{row['site']}, test only"} for row in test_rows), *rows]
     metrics = list(rows[0])[2:]
     cells = [
         (row["site"], str(row["examples"]), *(show_share(replace_infinite(row[name])) for name in metrics))
         for row in rows
     ]
-    console.answer({"sites": known, "notes": notes}, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
+    console.answer({**known, "notes": notes}, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
 
 
 @model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")

@@ -32,8 +32,8 @@ from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.participation_monitor import read_health_issues
-from flobc.studies.chain_study import read_annotations
 from flobc.studies.documents import encode_document
+from flobc.studies.participation import list_study_facts
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -51,13 +51,14 @@ def status(location: ChainLocation, console: Console) -> None:
     """
     reader = location.open()
     path = location.path
-    annotations = read_annotations(reader, path)
+    annotations = location.read_annotations(reader)
     attendance = find_attendance(reader)
     data = describe_chain(reader, path, attendance, annotations.rounds)
     records = {} if path is None else find_records(path)
     spent = read_spending(reader)
     traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
-    shown = [*show_members(annotations), *describe_fields(data), ("traffic", traffic)]
+    facts = dict(list_study_facts(reader, annotations))
+    shown = [*show_members(annotations), *facts.items(), *describe_fields(data), ("traffic", traffic)]
     shown += [(store, show_record(record)) for store, record in records.items()]
     first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
@@ -66,7 +67,7 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     data["site_table"] = describe_site_table(table)
-    data |= describe_members(annotations)
+    data |= describe_members(annotations) | ({"study_facts": facts} if facts else {})
     console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
     if table is not None and not console.json:
         print_site_figures(table)

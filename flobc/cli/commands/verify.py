@@ -32,7 +32,7 @@ from flobc.cli.model_report import (
 from flobc.cli.output import Console, Fields, show_steps
 from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
-from flobc.errors import UsageError, VerificationError
+from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.host.process_memory import keep_freed_memory
 from flobc.model_export.folder import is_model_folder, is_study_folder
 
@@ -70,9 +70,9 @@ def verify(
         _verify_folder(folders[0], chain_id, federation, console)
         return
     if folders := [each.path for each in locations if each.path is not None and is_study_folder(each.path)]:
-        if more or full or key_file or secrets:
-            raise UsageError("A study's folder has no updates; verify it alone, without --full, --key and --secrets.")
-        _verify_study_folder(folders[0], chain_id, federation, console)
+        if more or key_file or secrets:
+            raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
+        _verify_study_folder(folders[0], chain_id, federation, console, full=full)
         return
     reader, segments = open_segments([each.text for each in locations], lambda: tls, key_file, secrets)
     with _answering_failure(console):
@@ -96,6 +96,9 @@ def verify(
             report = verify_segments(segments, full=full, progress=progress, check=check)
         for warning in report.warnings:
             console.warn(warning)
+        if study is not None and (lacking := report.certificate_only):
+            sentence = f"the updates of {count_blocks(lacking)} cannot be read here; {_advise_recomputing(study)}."
+            raise IncompleteError(lacking[0], "full verification", sentence)
         require_complete(report)
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
     data = {"verified": True, **data, "complete": report.complete}
@@ -137,6 +140,12 @@ def _require_consented(study: StartedStudy | None, reader: ChainReader) -> None:
         require_consented(study, reader)
 
 
+def _advise_recomputing(study: StartedStudy) -> str:
+    from flobc.studies.recomputing import advise_recomputing  # noqa: PLC0415
+
+    return advise_recomputing(study.proposed.proposal)
+
+
 def _ask_for_id(what: str, flag_name: str) -> str:
     return f"Anyone can make a {what}; get its id from a member, and give it with {flag_name}."
 
@@ -157,7 +166,9 @@ def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | Non
         print_site_table(report.site_table)
 
 
-def _verify_study_folder(folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console) -> None:
+def _verify_study_folder(
+    folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console, *, full: bool
+) -> None:
     from flobc.cli.export_report import describe_export, show_export  # noqa: PLC0415
     from flobc.site.study_export import verify_export  # noqa: PLC0415
 
@@ -165,6 +176,9 @@ def _verify_study_folder(folder: Path, chain_id: bytes | None, federation: bytes
         report = verify_export(folder, federation)
         for delivery in report.deliveries:
             require_chain_id(delivery.outcome.study.genesis, chain_id)
+    study = report.deliveries[0].outcome.study
+    if full and study.proposed.proposal.rounds:
+        raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")
     warnings = list(report.unchecked)
     if chain_id is None and federation is None:
         warnings.append(_ask_for_id("federation", "--federation"))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
+import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -34,12 +35,14 @@ from flobc.results.measuring import Alone, describe_site, measure_site
 from flobc.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
 from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.proposals import SCHEMA, find_options
+from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
 from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, StatefulTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Splits, Task, Vector
 from flobc.task_api.train_settings import decode_train_settings
 from flobc.tasks.task_code import get_agreed_task
+from flobc.text.formatting import show_size
 from flobc.user_code.importing import list_unmet
 
 TRAIN = "train"
@@ -153,6 +156,10 @@ class Job:
             self._warn("packages", f"The study requires {unmet}; install this version.")
         with self._examining("device"):
             _choose_device()
+        if self._proposal.keep_updates and self.plan.trains:
+            needed_bytes = 2 * count_update_bytes(self._proposal)  # the validator's files, and the auditor's copy
+            if needed_bytes > shutil.disk_usage(self._given).free:
+                self._warn("device", f"A validator needs {show_size(needed_bytes)} for the updates; free disk space.")
         with self._examining("packages"):
             task = self.task
         splits = self._splits

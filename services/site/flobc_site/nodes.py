@@ -26,6 +26,7 @@ from flobc.studies.consent import (
 from flobc.studies.disclosure import build_report, is_current
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import StartedStudy, read_proof
+from flobc.studies.recomputing import get_updates_path
 from flobc.studies.records import Consent, Status
 from flobc_site.jobs import JOB_PREFIX, plan_job
 
@@ -200,6 +201,9 @@ class StudyNodes:
             dataset = policy.datasets.get(item.dataset)
             if dataset and measured.figures and not is_current(measured.figures, dataset):
                 run.failure = "The site's report has no figures, because min_patients was raised during the study."
+            is_keeping = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
+            if is_keeping and not run.folder.take_updates(self._directory.root / get_updates_path(proposed.proposal)):
+                run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()
             report = build_report(proposed, dataset, model, measured, item.rows, is_exact=item.is_exact)
             return finish(state, report, self._count_published(run), now_s)
         if not is_started and run.starts >= MAX_STARTS:
@@ -209,6 +213,8 @@ class StudyNodes:
         return state if reason is None else settle(state, Status(proposed.id, "failed", reason), None)
 
     def _list_failures(self, run: _Run, policy: SitePolicy, board: Board | None, now_s: int) -> Iterator[str]:
+        if run.progress.has_invalid_chain:
+            yield "its chain does not verify"
         if not run.folder.work.is_dir():
             yield "the site has lost the study's files"
         if self._list_data(run, policy) is None:

@@ -3,7 +3,7 @@
 **Theory of operation.** The supervisor starts a Redis, a ledger, a trainer and perhaps a validator, in the same way as
 ``flobc up``. It watches the ledger, and reports what it sees in a file. At the last block, it stops the trainer, and
 exports and measures the best model, which needs the task's code. A site that only measures has no node but the ledger.
-The other nodes keep serving slower sites until the site stops the
+A validator's site also recomputes all models. The other nodes keep serving slower sites until the site stops the
 study. If a node ends, the supervisor stops the others and ends too; the site then starts it again. All nodes resume
 from their disks, so there is only this one way to recover.
 """
@@ -31,10 +31,12 @@ from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader
-from flobc.chain.readers.remote_ledgers import ASKING, RemoteReader, watch_ledgers
-from flobc.errors import FlobcError, TransientError
+from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
+from flobc.chain.verification import verify_chain
+from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, VerificationError
 from flobc.extras import has_extra
 from flobc.model_export.export import export_folder, read_model
+from flobc.model_export.folder import CHAIN
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
@@ -43,16 +45,17 @@ from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
-from flobc.site.delivered_files import CHAIN
 from flobc.site.directory import MODEL
 from flobc.site.job_folder import MODELS
-from flobc.site.study_folder import MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
+from flobc.site.study_folder import KEPT_UPDATES, MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.checks import MAX_SENTENCE, Measurement
 from flobc.studies.documents import decode_document
 from flobc.studies.proof import StudyProof, read_proof
+from flobc.studies.recomputing import is_recomputed
 from flobc.task_api.task import Vector
 from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
+from flobc_site.study_reader import StudyReader
 
 _LOOK_S = 0.25
 _REVIEW_S = 10.0
@@ -61,7 +64,6 @@ _QUIET_S = 60.0
 """A chain stands still if a round takes twice its timeout and this much more, which nodes need for their start."""
 _LOG_TAIL_BYTES = 8192
 _MAX_PROBLEMS = 20
-_RESULTS_ELSEWHERE = "each site measures this best model of the study itself; see results.html in the study's export"
 _USED_DATA = "used-data"
 """The folder with an empty file for each digest of the data set with which the nodes have run."""
 
@@ -82,6 +84,7 @@ class Supervisor:
         self._tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
         self._progress = Progress(ledger=_choose_address("ledger"))
         self._roles = ["ledger", *(["validator"] if self._plan.listen else [])]
+        self._recomputes = bool(self._plan.listen) and is_recomputed(self._study.proposed.proposal)
         self._annotations = build_annotations(self._study)
         self._watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
         self._notices: list[str] = []
@@ -141,6 +144,8 @@ class Supervisor:
             settings |= {"KEY": self._given / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
             data = self._job.find_data(TRAIN if role == "trainer" else VALIDATION)
             settings |= {"DATA_SETS": data, "DP_EPSILON": plan.dp_epsilon or 0}
+        if role == "validator":
+            settings["KEEP_PAYLOADS"] = self._recomputes
         if self._study.proposed.proposal.start is not None:
             settings["INITIAL_MODEL"] = self._given / MODELS
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
@@ -222,20 +227,40 @@ class Supervisor:
         folder.mkdir()
         kafka = read_settings(KafkaCommand).build_kafka("export")
         try:
-            with closing(RemoteReader([str(self._progress.ledger)], self._tls, kafka, self._study.genesis)) as reader:
+            stored = self._work / "validator"
+            reader = StudyReader(str(self._progress.ledger), self._tls, kafka, self._study.genesis, stored)
+            with closing(reader):
                 height = choose_height(reader)
-                export_folder(reader, folder / MODEL, height, self._job.task, splits=_RESULTS_ELSEWHERE)
+                export_folder(reader, folder / MODEL, height, self._job.task)
                 export_chain(reader, folder / CHAIN, payloads=False)
-                model = read_model(reader, height)
+                measured = self._measure(read_model(reader, height))
+                if self._recomputes:  # last, because the validator may be behind the ledger
+                    measured = measured.model_copy(update={"recomputed": self._recompute(reader)})
         except TransientError as error:
             raise FlobcError(f"The model cannot be exported: {error}") from error
-        write_atomically(self._work / MEASUREMENT, [self._measure(model).model_dump_json().encode()])
+        write_atomically(self._work / MEASUREMENT, [measured.model_dump_json().encode()])
         self._require_data()
         with replace_atomically(self._work / RESULT) as file, zipfile.ZipFile(file, "w") as archive:
             for path in sorted(folder.rglob("*")):
                 archive.write(path, path.relative_to(folder))
         shutil.rmtree(folder)
         self._has_result = True
+
+    def _recompute(self, reader: ChainReader) -> int:
+        """Return how many models follow from the stored updates (STUDY-23). **Raises** VerificationError."""
+        try:
+            report = verify_chain(reader, full=True)
+        except VerificationError as error:
+            self._report(has_invalid_chain=True, failure=describe_failure(error))
+            raise
+        for warning in report.warnings:
+            logger.warning("%s", warning)
+        if self._study.proposed.proposal.keep_updates:
+            try:
+                export_chain(reader, self._work / KEPT_UPDATES, readable=True, force=True)
+            except (NotFoundError, UsageError) as error:  # a full disk must not cost the site its model
+                logger.error("the updates cannot be kept", exc_info=error)
+        return len(report.recomputed)
 
     def _measure(self, model: Vector) -> Measurement:
         """Return the site's figures. A failure leaves a gap in the results, but does not cost the site its model."""

@@ -1,0 +1,36 @@
+"""Reads a running study's chain together with what the site's own validator has stored."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads
+from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.kafka import KafkaSettings
+from flobc.chain.readers.remote_ledgers import RemoteReader
+from flobc.node.aggregation import is_genuine
+from flobc.node.peer_fetching import get_if_intact
+from flobc.ports.stores import Payload
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.task_api.task import Vector
+
+
+class StudyReader(RemoteReader):
+    """The chain at the site's ``ledger``, with the updates, secrets and models in the folder ``validator``."""
+
+    def __init__(self, ledger: str, tls: TlsSettings, kafka: KafkaSettings, genesis: Genesis, validator: Path) -> None:
+        super().__init__([ledger], tls, kafka, genesis)
+        self._payloads = FilePayloads(validator / "payloads")
+        self._models = FileModels(validator / "models")
+        self.secrets = StoredSecrets([validator / "secrets"], get_chain_id(genesis))
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return a stored update, or None. One that a power failure has damaged is missing, and no wrong model."""
+        payload = get_if_intact(self._payloads.get, update)
+        return payload if payload is not None and is_genuine(payload) else None
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model from the ledger or the validator, or None. **Shapes**: (D,)."""
+        model = super().model(digest)
+        return get_if_intact(self._models.get, digest) if model is None else model
