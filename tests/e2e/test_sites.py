@@ -129,6 +129,13 @@ def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
     assert by_site(rows, "examples") == {"all": 700, "north": 300, "south": 300, "west": 100}
     assert by_site(rows, "roc_auc")["west"] == pytest.approx(roc_auc_score(is_ill, predictions.probabilities["yes"]))
     assert by_site(rows, "loss")["west"] == pytest.approx(log_loss(is_ill, predictions.probabilities["yes"]), rel=1e-4)
+    answer, said = flobc("model evaluate m.safetensors --data sites")
+    assert "sites trained this model" in said
+    assert by_site(answer["test_examples"][1:], "loss") == pytest.approx(by_site(evaluated, "loss"))
+    write_site("sites/north.csv", 299)
+    answer, _ = flobc("model evaluate run --data sites")
+    assert "test_examples" not in answer
+    assert "cannot tell" in answer["notes"][-1]
     Path("new.csv").write_text("first,second\n1,2\n")
     assert "new.csv has no column 'ill'" in flobc("model evaluate m.safetensors --data new.csv", 2)[1]
     assert "needs --data" in flobc("model evaluate m.safetensors", 2)[1]
@@ -347,3 +354,15 @@ def test_a_site_with_a_comma_in_its_name_can_be_known_to_differ(flobc, capsys):
     Path("sites/north.csv").rename("sites/2.csv")
     assert main([*command.split(), "--dir", "other"]) == 2
     assert "may or may not mean '2.csv'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("options", ["--validators 1 --class-weight yes=3", "--validators 7"])
+def test_a_table_with_a_foreign_schema_is_recognised_by_the_validators_loss(flobc, options):
+    flobc("data describe sites/west.csv --label ill --out sites/schema.json")
+    flobc(f"run --data sites/north.csv --schema sites/schema.json --trainers 1 --rounds 1 --dir run {options}")
+    flobc("model export run --out model")
+    answer, said = flobc("model evaluate model --data sites")
+    assert by_site(answer["test_examples"], "examples") == {"all": 60, "north": 60}
+    assert answer["test_examples"][0]["roc_auc"] == flobc("model evaluate run")[0]["sites"][0]["roc_auc"]
+    assert "south.csv may have trained" in said, "it has the same size"
+    assert "examples of west.csv trained" in answer["notes"][-1], "it only gave the schema"

@@ -116,7 +116,7 @@ def read_probes(log: Path):
 
 
 def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, other_server):
-    """STUDY-7, STUDY-8, STUDY-18."""
+    """STUDY-7, STUDY-8, STUDY-18, STUDY-23."""
     sites, kafka, identifier, port = federation
     folder = sites.folder
     private = [f"{name}/{file}" for name in SITES for file in ("secrets.json", "state.json")]
@@ -127,7 +127,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
         (ROOT / "examples" / "numpy_task.py").read_text() + PROBE.format(paths=paths, port=other_port)
     )
     terms = "--dataset patients --rounds 5 --round-timeout 1h --purpose 'Look around' --dir north"
-    digest = sites.ask(f"flobc study propose probe code/task.py {terms}")["digest"]
+    digest = sites.ask(f"flobc study propose probe code/task.py --keep-updates {terms}")["digest"]
     for name in SITES:
         sites.wait_for(name, "probe")
         sites.run(f"flobc study approve probe --digest {digest} --dir {name}")
@@ -184,11 +184,13 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     assert [site.name for site in results.sites if site.may_have_trained] == ["south"]
     assert sites.ask("flobc verify probe/chain.flobc.zip")["height"] == 5
     wait_until(lambda: not (folder / "south" / "studies" / "probe").exists(), "The removal of the study's keys")
+    assert sites.ask("flobc verify probe")["studies"][0]["recomputed"] == dict.fromkeys(SITES, 5)
+    assert sites.ask("flobc verify --full south/updates/probe.flobc.zip")["recomputed"] == [1, 2, 3, 4, 5]
     assert not select.select([other_server], [], [], 0)[0], "the study's code has reached another server"
 
 
 def test_a_budget_holds_across_studies(federation):
-    """STUDY-10."""
+    """STUDY-10, STUDY-23."""
     sites, _, identifier, _ = federation
     policy = sites.folder / "west" / "site.yaml"
     before, _, after = policy.read_text().rpartition("# epsilon: 8")
@@ -205,6 +207,8 @@ def test_a_budget_holds_across_studies(federation):
         3, abs=0.01
     )
     assert sites.read("west").datasets["genomes"].spent == pytest.approx(3, abs=0.01)
+    assert "3 of 3 models by north, 3 of 3 models by south<" in (sites.folder / "first/results.html").read_text()
+    assert not list(sites.folder.glob("*/updates/first*"))
 
     sites.run(f"flobc study propose second {terms}")
     view = sites.wait_for("north", "second", lambda view: view.stage == "cancelled")

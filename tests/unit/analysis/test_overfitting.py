@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flobc.analysis.overfitting import list_overfitting_advice
+from flobc.analysis.overfitting import Losses, describe_rise, list_overfitting_advice
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
@@ -41,3 +41,9 @@ def test_the_median_and_the_mean_must_rise_clearly(losses, is_joint, is_advised)
 def test_a_model_that_never_improved_does_not_overfit():
     blocks = [build_block(height, [height], is_joint=True) for height in (1, 2)]
     assert list_overfitting_advice(blocks, best_height=0) == []
+
+
+@pytest.mark.parametrize(("constant", "is_told"), [(0.6, True), (0.65, False), (0.1, False), (None, False)])
+def test_a_small_rise_counts_only_if_it_crosses_the_constant_answer(constant, is_told):
+    losses = (Losses(height, loss, loss, constant) for height, loss in enumerate((0.7, 0.59, 0.61)))
+    assert (describe_rise(*losses) is not None) == is_told

@@ -4,8 +4,10 @@ import pytest
 
 from flobc import simulate
 from flobc.analysis.problem_notices import NoticeWatch
+from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
+from flobc.results.methods import describe_training
 
 
 @pytest.mark.parametrize(("scoring", "attack"), [("joint", "nan"), ("alone", "sign_flip"), ("none", "nan")])
@@ -27,3 +29,7 @@ def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, us
     causes = {notice.cause for notice in NoticeWatch(reader.genesis.params, blocks).list_notices()}
     assert ("too_few" in causes) == (not used)
     assert len(verify_chain(reader, full=True).recomputed) == 3
+    sites = [SiteNodes(key.hex(), key, None) for key in reader.genesis.trainers]
+    methods, remarks = describe_training(reader, sites, 0)
+    assert ("took no step in 3 rounds" in " ".join(methods)) == (not used)
+    assert sum("left out" in " ".join(each) for each in remarks.values()) == 1

@@ -113,7 +113,9 @@ def test_sites_get_a_warning_without_the_option_and_results_with_it(capsys):
     assert len(summary["trust"]) == 2
     assert [(row["site"], row["examples"]) for row in summary["sites"]] == [("north", 4), ("south", 4)]
     assert main(["model", "evaluate", "run", "--data", "images", "--partition-by", "folder", "--json"]) == 0
-    assert [row["examples"] for row in json.loads(capsys.readouterr().out)["sites"]] == [40, 20, 20]
+    evaluated = json.loads(capsys.readouterr().out)
+    assert [row["examples"] for row in evaluated["sites"]] == [40, 20, 20]
+    assert [row["examples"] for row in evaluated["test_examples"]] == [8, 4, 4]
 
 
 @pytest.mark.parametrize(("dtype", "white"), [(np.float32, 1), (np.float32, 255), (np.uint16, 65_535)])

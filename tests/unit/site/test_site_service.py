@@ -16,7 +16,7 @@ from flobc.protocol.messages import UpdateHeader
 from flobc.site.directory import SiteDirectory
 from flobc.site.doctor_checks import examine_site
 from flobc.site.requests import Approve, Cancel, Decline, RestoreAccount, StartNow, encode_request
-from flobc.site.study_folder import RESULT, StudyFolder
+from flobc.site.study_folder import KEPT_UPDATES, PROGRESS, RESULT, StudyFolder
 from flobc.studies.consent import SERVE_S
 from flobc.studies.federation import build_next_version
 from flobc.studies.records import Status, Stop, sign_record
@@ -445,3 +445,24 @@ def test_a_site_does_not_publish_a_proposal_that_it_would_decline(budgeted):
     """STUDY-17."""
     assert "has a privacy budget" in budgeted["north"].ask(budgeted.build_proposal())
     assert not budgeted.read_board()
+
+
+def test_a_wrong_model_fails_the_study_at_the_site_that_finds_it(standing):
+    """STUDY-23."""
+    standing.propose()
+    (standing["south"].root / "studies/relapse/work" / PROGRESS).write_text('{"has_invalid_chain": true}')
+    standing.settle()
+    assert standing["north"].get_answer(site="south") == "failed: its chain does not verify"
+
+
+def test_kept_updates_are_private_and_never_a_link(tmp_path):
+    """STUDY-23."""
+    folder = StudyFolder(tmp_path / "study")
+    folder.create()
+    out = tmp_path / "updates" / "study.zip"
+    (folder.work / KEPT_UPDATES).symlink_to(__file__)
+    assert not folder.take_updates(out)
+    (folder.work / KEPT_UPDATES).touch()
+    assert folder.take_updates(out)
+    assert folder.take_updates(out), "a site may be killed before it stores its state"
+    assert out.parent.stat().st_mode & 0o077 == 0

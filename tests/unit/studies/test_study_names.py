@@ -15,15 +15,22 @@ from flobc.analysis.absences import CAUSES, Absence, Attendance
 from flobc.chain.export import export_chain
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, SiteNodes
 from flobc.chain.readers import open_chain
+from flobc.cli.chain_location import ChainLocation
 from flobc.cli.main import main
 from flobc.errors import VerificationError
 from flobc.explorer.standings import describe_member
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.runtime.chain_metrics import ChainMetrics
+from flobc.site.study_export import write_study_export
 from flobc.studies.chain_study import read_annotations, require_consented
+from flobc.studies.documents import decode_document
+from flobc.studies.proof import StudyProof
+from flobc.studies.recomputing import MAX_UPDATE_BYTES, count_update_bytes, is_recomputed
+from flobc.studies.records import Status, sign_record
+from flobc.studies.reports import OutcomeProof
 from tests.support.explored import HOSTILE
-from tests.support.studies import FEDERATION
+from tests.support.studies import FEDERATION, KEYS
 from tests.support.study_chain import CONSENTED, ROUNDS, export_study
 from tests.unit.explorer.test_explorer_annotations import viewing
 
@@ -89,6 +96,8 @@ def test_the_proof_travels_from_a_ledger_to_an_export_and_a_model(study, ledger,
         re.search(rf"\| {name} \| \d+ claimed \| [\d.]+% \| (33\.6|32\.9)% \| \d\.\d{{4}} ", card) for name in CONSENTED
     )
     assert "not taking part: west." in card
+    assert "Delivers: the model of round 3 of 3" in card
+    assert "model evaluate" not in card
     assert not re.search(r"(?<!\\)(<script|!\[)", card)
     assert not any(key.hex() in card for key in study.chain.genesis.trainers)
 
@@ -187,3 +196,37 @@ def test_a_member_that_is_absent_or_rejected_is_not_contributing(cause):
     assert describe_member(member, None, Absence(member.trainer, cause, 4), ["accepted"]).words == "Absent"
     assert describe_member(member, None, None, ["low score"] * 3).words == "Not contributing"
     assert describe_member(member, None, None, ["accepted"], has_small_share=True).words == "Contributing little"
+    assert describe_member(member, None, None, ["accepted"], missed=(51, 60)).words == "Mostly absent"
+
+
+def test_commands_read_the_folder_of_a_study_with_its_withdrawals(study, say, tmp_path):
+    """STUDY-21, STUDY-23."""
+    file = tmp_path / "chain.flobc.zip"
+    export_chain(study.reader, file, payloads=False)
+    say("model", "export", file, "--out", tmp_path / "model")
+    left = sign_record(KEYS["east"], FEDERATION.id, Status(study.chain.study.proposed.id, "withdrawn", PURPOSE))
+    write_study_export(OutcomeProof(decode_document(StudyProof, study.chain.proof, ""), (left,), ()), tmp_path)
+    for path, code in ((tmp_path, 2), (file, 3)):
+        facts = json.loads(say("status", path, "--json"))["study_facts"]
+        assert (facts["site east"], facts["results"]) == (f"withdrew: {PURPOSE}", str(tmp_path / "results.html"))
+        assert "--keep-updates" in say("verify", path, "--full", code=code)
+    say("chain", "report", tmp_path)
+    report = (tmp_path / "report/report.html").read_text()
+    assert "site east: withdrew" in report
+    assert "<img" not in report
+    with viewing(file, ChainLocation(str(tmp_path)).read_annotations(study.reader)) as client:
+        page = client.get("/").text
+    assert (page.count("Left the study"), page.count("It missed"), page.count("<script>alert")) == (1, 0, 0)
+    assert "the model of round 3 of 3" in page
+    status = tmp_path / "statuses/east.json"
+    status.write_text(status.read_text().replace("withdrawn", "finished"))
+    assert "not the signed one" in say("status", tmp_path, code=2)
+
+
+def test_large_updates_are_stored_only_with_the_stewards_approval(study):
+    """STUDY-23."""
+    proposal = study.chain.study.proposed.proposal
+    rounds = MAX_UPDATE_BYTES // count_update_bytes(replace(proposal, rounds=1))
+    assert is_recomputed(replace(proposal, rounds=rounds))
+    assert not is_recomputed(replace(proposal, rounds=rounds + 1))
+    assert is_recomputed(replace(proposal, rounds=rounds + 1, keep_updates=True))
