@@ -54,7 +54,7 @@ class Overlap:
         """Yield a sentence about the data that has trained the model, and one about suspected data."""
         if self.trained:
             yield (
-                f"{', '.join(self.trained)} trained this model, so the figures of all examples are too good; use "
+                f"{', '.join(self.trained)} trained this model, so the figures of all examples are biased; use "
                 "those of the test examples."
             )
         if self.suspected:

@@ -40,9 +40,9 @@ def start_study(seeded: PreparedChain, **changes) -> tuple[PreparedChain, Servic
     return replace(seeded, genesis=study.genesis, **nodes), ServiceChain(study.genesis, study, proof)
 
 
-def export_study(out: Path, height: int = ROUNDS, task=None, **changes) -> ServiceChain:
+def export_study(out: Path, height: int = ROUNDS, task=None, request=None, **changes) -> ServiceChain:
     """Train a study up to ``height``, and export its chain. ``changes`` are those of the proposal."""
-    request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp"}
+    request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp", **(request or {})}
     settings, task = resolve(request, task or build_task())
     prepared, chain = start_study(prepare_chain(settings, task), **changes)
     with open_stores(None, settings, prepared) as stores:

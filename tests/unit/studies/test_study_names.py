@@ -30,6 +30,7 @@ from flobc.studies.recomputing import MAX_UPDATE_BYTES, count_update_bytes, is_r
 from flobc.studies.records import Status, sign_record
 from flobc.studies.reports import OutcomeProof
 from tests.support.explored import HOSTILE
+from tests.support.small_chain import build_task
 from tests.support.studies import FEDERATION, KEYS
 from tests.support.study_chain import CONSENTED, ROUNDS, export_study
 from tests.unit.explorer.test_explorer_annotations import viewing
@@ -230,3 +231,20 @@ def test_large_updates_are_stored_only_with_the_stewards_approval(study):
     assert is_recomputed(replace(proposal, rounds=rounds))
     assert not is_recomputed(replace(proposal, rounds=rounds + 1))
     assert is_recomputed(replace(proposal, rounds=rounds + 1, keep_updates=True))
+
+
+def test_health_is_not_green_while_the_loss_rises(say, tmp_path):
+    task = build_task()
+    train = task.train
+
+    def ascend(vector, *arguments):
+        result = train(vector, *arguments)
+        return replace(result, vector=vector - 30 * (result.vector - vector))
+
+    task.train = ascend
+    chain = export_study(tmp_path / "chain.zip", task=task, request={"scoring": "none"})
+    facts = json.loads(say("status", tmp_path / "chain.zip", "--json"))["study_facts"]
+    assert "before the first round" in facts["delivers"]
+    with viewing(tmp_path / "chain.zip", chain.annotations) as client:
+        assert facts["rising loss"].partition("'")[2] in client.get("/health").text
+        assert 'href="/health#rising_loss"' in client.get("/").text
