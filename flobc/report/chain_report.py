@@ -41,7 +41,6 @@ from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.studies.chain_study import read_annotations
-from flobc.studies.participation import list_study_facts
 from flobc.text.formatting import build_table, escape_markdown
 
 SIMULATED = "results.json"
@@ -58,7 +57,7 @@ class ChainSummary:
     ``outcomes`` counts the updates. ``statement`` is a sentence if the chain can have no statement.
     ``trust`` has each trainer's share of all trust after each block, with None before it joined. ``epsilons`` has what
     each trainer spent, if the chain uses differential privacy. ``virtual_ms`` has the virtual time at which each block
-    of a simulation was certified.
+    of a simulation was certified. The caller adds ``study_facts``, because they need more than the log.
     """
 
     chain: str
@@ -93,13 +92,10 @@ def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annota
     return tuple(list_sentences(watch.list_notices() + absent, annotations))
 
 
-def read_summary(
-    reader: ChainReader, path: Path, progress: Progress | None = None, annotations: Annotations | None = None
-) -> ChainSummary:
+def read_summary(reader: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
     """Read a chain's log and return the data of its report.
 
-    ``progress`` is called after each block with the number of finished blocks and of all blocks. The default
-    ``annotations`` are those of the chain's study, or of its directory ``path``.
+    ``progress`` is called after each block with the number of finished blocks and of all blocks.
 
     **Raises** DataError if the chain is damaged, or if its log lacks the records of the newest blocks.
     """
@@ -112,7 +108,7 @@ def read_summary(
     outcomes: Counter[str] = Counter()
     tally = contribution.ContributionTotals(genesis)
     start = state.height
-    annotations = annotations or read_annotations(reader, path)
+    annotations = read_annotations(reader, path)
     watch = NoticeWatch(state.params, sites=annotations.sites)
     log_bytes = 0
     for step in fold_log(state, reader.records()):
@@ -154,7 +150,6 @@ def read_summary(
         virtual_ms=_load_virtual_times(path),
         sites=load_site_tests(annotations.run),
         site_table=watch.build_table(genesis.metric_name),
-        study_facts=tuple(list_study_facts(reader, annotations)),
         masks=load_masks(annotations.run),
     )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import shlex
 import sys
@@ -62,6 +63,7 @@ from flobc.extras import require_extras
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.studies.chain_study import find_study, read_annotations
+from flobc.studies.participation import list_study_facts
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -246,7 +248,8 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
     with closing(location.open()) as reader, show_steps("reading", console) as progress:
-        summary = read_summary(reader, root, progress, location.read_annotations(reader))
+        facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
+        summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
     write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", root.name]))
     last = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {

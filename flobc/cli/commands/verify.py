@@ -96,12 +96,8 @@ def verify(
             report = verify_segments(segments, full=full, progress=progress, check=check)
         for warning in report.warnings:
             console.warn(warning)
-        if study is not None and (lacking := report.certificate_only):
-            sentence = f"the updates of {count_blocks(lacking)} cannot be read here; {_advise_recomputing(study)}."
-            raise IncompleteError(lacking[0], "full verification", sentence)
-        require_complete(report)
-    data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
-    data = {"verified": True, **data, "complete": report.complete}
+        _require_complete(report, study)
+    data = _describe_report(report)
     shown = list(show_report(report, full=full))
     if study is not None:
         data["study"] = describe_study(study)
@@ -111,6 +107,18 @@ def verify(
     console.answer({**data, "site_table": describe_site_table(table)}, shown)
     if not console.json:
         print_site_table(table)
+
+
+def _describe_report(report: VerifyReport) -> dict[str, object]:
+    data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
+    return {"verified": True, **data, "complete": report.complete}
+
+
+def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
+    if study is not None and (lacking := report.certificate_only):
+        sentence = f"the updates of {count_blocks(lacking)} cannot be read here; {_advise_recomputing(study)}."
+        raise IncompleteError(lacking[0], "full verification", sentence)
+    require_complete(report)
 
 
 def _list_sites(study: StartedStudy | None, path: Path | None) -> tuple[SiteNodes, ...]:
