@@ -233,15 +233,15 @@ def test_large_updates_are_stored_only_with_the_stewards_approval(study):
     assert is_recomputed(replace(proposal, rounds=rounds + 1, keep_updates=True))
 
 
-def test_health_is_not_green_while_the_loss_rises(say, tmp_path):
+def test_health_is_not_green_while_the_loss_rises(say, tmp_path, monkeypatch):
     task = build_task()
     train = task.train
 
-    def ascend(vector, *arguments):
+    def ascend(_, vector, *arguments):
         result = train(vector, *arguments)
         return replace(result, vector=vector - 30 * (result.vector - vector))
 
-    task.train = ascend
+    monkeypatch.setattr(type(task), "train", ascend)
     chain = export_study(tmp_path / "chain.zip", task=task, request={"scoring": "none"})
     facts = json.loads(say("status", tmp_path / "chain.zip", "--json"))["study_facts"]
     assert "before the first round" in facts["delivers"]
