@@ -41,7 +41,7 @@ from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.studies.chain_study import read_annotations
-from flobc.text.formatting import build_table
+from flobc.text.formatting import build_table, escape_markdown
 
 SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
@@ -57,7 +57,7 @@ class ChainSummary:
     ``outcomes`` counts the updates. ``statement`` is a sentence if the chain can have no statement.
     ``trust`` has each trainer's share of all trust after each block, with None before it joined. ``epsilons`` has what
     each trainer spent, if the chain uses differential privacy. ``virtual_ms`` has the virtual time at which each block
-    of a simulation was certified.
+    of a simulation was certified. The caller adds ``study_facts``, because they need more than the log.
     """
 
     chain: str
@@ -80,6 +80,7 @@ class ChainSummary:
     sites: SiteTests | None = None
     masks: SampleMasks | None = None
     site_table: SiteTable | None = None
+    study_facts: tuple[tuple[str, str], ...] = ()
 
     def get_name(self, key: bytes) -> str:
         """Return a trainer's name, or else the beginning of its key."""
@@ -238,6 +239,7 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "site_table": summary.site_table and asdict(summary.site_table),
         "outcomes": summary.outcomes,
         "notices": summary.notices,
+        **({"study_facts": dict(summary.study_facts)} if summary.study_facts else {}),
         "statement": None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement),
     }
 
@@ -363,6 +365,8 @@ def _describe_contributions(summary: ChainSummary) -> list[str]:
 
 def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], command: str) -> str:
     lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
+    if summary.study_facts:
+        lines += ["## Study", "", *(f"- {name}: {escape_markdown(value)}" for name, value in summary.study_facts), ""]
     if summary.notices:
         lines += ["## Notices", "", *(f"- {sentence}" for sentence in summary.notices), ""]
     lines += [*_build_sites(summary.site_table, summary.sites), *_build_outcomes(summary), *_build_rounds(summary)]

@@ -81,20 +81,8 @@ def build_proposal(
     if isinstance(task, TaskUri):
         task = task if origin is None else continue_task(origin, task)
         schema = _describe(task, given, sample, origin)
-        name = str(replace(task, path=terms.dataset, schema=SCHEMA if schema else ""))
-        folder = Path.cwd()
-    else:
-        name, folder = _enter_code(task)
-    has_code = isinstance(task, str) and find_task_code(task) is not None
-    reading = reading_public_examples(sample) if has_code else nullcontext(sample.path)
-    with reading as examples, _arrange_data(terms.dataset, examples, schema) as data, chdir(folder):
-        fixed = {
-            "task": name,
-            "data_dir": data if isinstance(task, TaskUri) else data / terms.dataset,
-            "trainers": len(counted),
-            "sync": "bsp",
-            "min_updates": min_sites,
-        }
+    with _entering_task(task, terms.dataset, schema, sample) as (name, data):
+        fixed = {"task": name, "data_dir": data, "trainers": len(counted), "sync": "bsp", "min_updates": min_sites}
         settings, loaded = resolve({**_inherit(origin), **given, **fixed}, purpose="study")
         genesis, _ = build_genesis(settings, loaded, (), ())
         warn_of_single_step(settings.training, settings.params)
@@ -200,6 +188,19 @@ def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | Non
         return [card for name, card in cards.items() if name in (*terms.sites, *terms.held_out)]
     trained = origin.trainers if origin and not terms.is_training else ()
     return [card for name, card in cards.items() if name not in trained] or list(cards.values())
+
+
+@contextmanager
+def _entering_task(task: str | TaskUri, dataset: str, schema: bytes, sample: Sample) -> Iterator[tuple[str, Path]]:
+    """Context manager: work in the task's folder, and yield its name at a site and its data directory."""
+    if isinstance(task, TaskUri):
+        with _arrange_data(dataset, sample.path, schema) as data:
+            yield str(replace(task, path=dataset, schema=SCHEMA if schema else "")), data
+        return
+    name, folder = _enter_code(task)
+    reading = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)
+    with reading as examples, _arrange_data(dataset, examples, schema) as data, chdir(folder):
+        yield name, data / dataset
 
 
 def _enter_code(task: str) -> tuple[str, Path]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -45,3 +46,8 @@ def show_text(text: str) -> str:
     Names in a chain or a file can come from attackers. With control characters, they could forge output.
     """
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
+
+
+def escape_markdown(text: str) -> str:
+    """Return another party's text so that Markdown shows it as it is."""
+    return re.sub(r"[!-+/:-@\[-`{-~]", r"\\\g<0>", text)  # ASCII punctuation except commas, hyphens and full stops

@@ -38,6 +38,10 @@ def follow(sites, kafka_address):
         command = re.sub(r"localhost:7(\d)00", lambda match: f"localhost:{first + 2 * int(match[1]) - 2}", command)
         if command.startswith("flobc study propose laboratory"):  # no other test has a real site that only measures
             command += f" --rounds {FEWER_ROUNDS} --hold-out coast"
+        if command.startswith("flobc study export laboratory"):
+            sites.run("flobc study approve laboratory --dir coast", answer="yes")
+        if command.startswith("flobc study propose mortality"):
+            command += " --rounds 8"
         if started := re.fullmatch(r"(flobc site run (\w+) .*) 2>\S+ &", command):
             sites.start(started[2], started[1])
             continue

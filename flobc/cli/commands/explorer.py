@@ -19,7 +19,6 @@ from flobc.extras import require_extras
 from flobc.model_export.folder import is_study_folder
 from flobc.site.directory import POLICY
 from flobc.site.public_files import read_overview
-from flobc.studies.chain_study import read_annotations
 
 
 @command(example="explorer ledger-0:7100 --genesis chain")
@@ -94,7 +93,7 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
     from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
 
     try:
-        annotations = read_annotations(reader, location.path)
+        annotations = location.read_annotations(reader)
     except TransientError:  # the explorer itself waits for the ledgers
         console.warn("No ledger answers, so the pages will lack a study's names; start again later to see them.")
         annotations = Annotations() if location.path is None else find_annotations(location.path)
