@@ -21,10 +21,10 @@ from flobc.analysis.problem_notices import list_site_warnings
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.errors import NotFoundError
 from flobc.explorer.local_pages import Page
+from flobc.model_export.folder import CHAIN
 from flobc.ports.sites import SiteClient
 from flobc.report.results_page import PAGE, render_results
 from flobc.site.audit_log import AUDIT_LOG, read_entries
-from flobc.site.delivered_files import CHAIN
 from flobc.site.directory import RESULTS
 from flobc.site.overview import Overview, StudyView
 from flobc.site.public_files import read_outcome_proof, read_overview

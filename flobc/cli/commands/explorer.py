@@ -66,8 +66,8 @@ def _show_site(location: SiteLocation, host: str, port: int, console: Console) -
 
 def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
     from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
+    from flobc.model_export.folder import CHAIN  # noqa: PLC0415
     from flobc.report.results_page import render_results  # noqa: PLC0415
-    from flobc.site.delivered_files import CHAIN  # noqa: PLC0415
     from flobc.site.steward_pages import find_result  # noqa: PLC0415
     from flobc.site.study_export import verify_export  # noqa: PLC0415
 
