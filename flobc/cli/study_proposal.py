@@ -242,7 +242,7 @@ def _require_room(overview: Overview, name: str, proposals: list[Proposal]) -> N
             raise UsageError(f"There is already a study {taken}; choose another name.")
     waiting = sum(view.stage == "proposed" and view.proposer == overview.name for view in overview.studies)
     if waiting + len(proposals) > MAX_OPEN_PROPOSALS:
-        raise UsageError(f"{overview.name} would have more than {MAX_OPEN_PROPOSALS} open proposals; cancel some.")
+        raise UsageError(f"{overview.name} would have more than {MAX_OPEN_PROPOSALS} open proposals; stop some.")
 
 
 def _find_origin(client: SiteClient, overview: Overview, given: Path) -> Origin:

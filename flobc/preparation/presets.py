@@ -58,8 +58,7 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
     "paper": {
         **_PUBLISHED,
         "rounds": 30,
-        "scoring": "alone:scale=1",
-        "accept_tolerance": "3%",
+        "scoring": "alone:scale=1,tolerance=3%",
         "norm_factor": "400%",
         "max_weight": "50%",
         "codec": "int16",
@@ -75,8 +74,7 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
         "max_staleness": "unbounded",
         "late_at_full_weight": True,
         "barrier_only_at_timeout": True,
-        "scoring": "alone:metric=accuracy,step=0.0001%,scale=1",
-        "accept_tolerance": "100%",
+        "scoring": "alone:metric=accuracy,step=0.0001%,scale=1,tolerance=100%",
         "norm_factor": "0%",
         "trust": "flobc",
         "min_total_weight": "100%",
@@ -97,8 +95,8 @@ WARNINGS = {
 IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
     # Scoring alone rejects a long update instead of shortening it. So its limit is loose, or it would reject honest
     # trainers when a model suddenly begins to learn.
-    ("scoring", "alone"): {"accept_tolerance": "2%", "norm_factor": "1600%", "trust": "flobc_plus"},
-    ("scoring", "none"): {"accept_tolerance": "0%", "norm_factor": "0%", "trust": "none"},
+    ("scoring", "alone"): {"scoring": "alone:tolerance=2%", "norm_factor": "1600%", "trust": "flobc_plus"},
+    ("scoring", "none"): {"norm_factor": "0%", "trust": "none"},
     # The rate of adam and yogi is about the largest change of one parameter in a round. That of the others multiplies
     # the aggregate, so no single default fits both (ADR 31).
     ("server_optimizer", "none"): {"server_learning_rate": 1, "server_momentum": 0.9},

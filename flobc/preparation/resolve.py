@@ -196,10 +196,13 @@ class _Values:
 
 def _list_implied(name: str, rule: Any) -> dict[str, Any]:
     """Return the values that come with the choice of a rule: the defaults of its arguments, and those of IMPLIED."""
-    names = {other for (owner, _), values in IMPLIED.items() if owner == name for other in values}
+    by_rule = {
+        each: expand_arguments(read_values(values)) for (owner, each), values in IMPLIED.items() if owner == name
+    }
+    names = {other for values in by_rule.values() for other in values}
     names.update(item.name for item in PARAMETERS[name].list_arguments(rule).values())
     defaults = {other: PARAMETERS[other].default for other in sorted(names)}
-    return {**defaults, **read_values(IMPLIED.get((name, rule), {}))}
+    return {**defaults, **by_rule.get(rule, {})}
 
 
 def _read_preset(name: str) -> Given:

@@ -109,6 +109,7 @@ class ScoringParams:
         "score",
         maximum=PPM,
         unit="share",
+        name="scoring.tolerance",
         read_if=(when("scoring", "alone"), when("dp_noise_multiplier", "0")),
     )
     loss_floor: U32 = declare(

@@ -155,6 +155,8 @@ def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
 
 def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
     schema = read_schema(path)
+    if task.drop:
+        raise UsageError(f"{path.name} decides which columns are read; give --drop to flobc data describe instead.")
     is_own = _is_own(schema, sample)
     if sample.is_schema_public and not is_own:
         return schema

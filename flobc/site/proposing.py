@@ -195,7 +195,8 @@ def _entering_task(task: str | TaskUri, dataset: str, schema: bytes, sample: Sam
     """Context manager: work in the task's folder, and yield its name at a site and its data directory."""
     if isinstance(task, TaskUri):
         with _arrange_data(dataset, sample.path, schema) as data:
-            yield str(replace(task, path=dataset, schema=SCHEMA if schema else "")), data
+            # The schema says which columns are unused, so other sites need not have them.
+            yield str(replace(task, path=dataset, schema=SCHEMA if schema else "", drop=())), data
         return
     name, folder = _enter_code(task)
     reading = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)

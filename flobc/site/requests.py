@@ -13,14 +13,6 @@ from flobc.studies.records import Proposal, Stop
 
 
 @dataclass(frozen=True)
-class Cancel:
-    """Take back a proposal of this site before the study starts."""
-
-    study: Digest
-    reason: str
-
-
-@dataclass(frozen=True)
 class StartNow:
     """Start a study of this site with the consents that it has."""
 
@@ -56,16 +48,15 @@ class RestoreAccount:
     site: str
 
 
-Request = Proposal | Cancel | StartNow | Stop | CheckAgain | Approve | Decline | RestoreAccount | FederationVersion
+Request = Proposal | StartNow | Stop | CheckAgain | Approve | Decline | RestoreAccount | FederationVersion
 """A ``FederationVersion`` asks the site to approve it as the next one."""
 
 _KINDS: dict[Queue, tuple[type[Any], ...]] = {
-    "proposals": (Proposal, Cancel, StartNow, Stop),
+    "proposals": (Proposal, StartNow, Stop),
     "decisions": (CheckAgain, Approve, Decline, RestoreAccount, FederationVersion),
 }
 _VERBS = {
     Proposal: "propose",
-    Cancel: "cancel",
     StartNow: "start",
     Stop: "stop",
     CheckAgain: "check",
@@ -100,7 +91,7 @@ def describe_author(data: bytes, owner: str | None) -> str:
 def describe_request(request: Request) -> str:
     """Return what a request asks for, in a few words."""
     verb = _VERBS[type(request)]
-    return f"{verb}: {request.reason}" if isinstance(request, Cancel | Stop | Decline) else verb
+    return f"{verb}: {request.reason}" if isinstance(request, Stop | Decline) else verb
 
 
 def decode_request(queue: Queue, data: bytes) -> Request:

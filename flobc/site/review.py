@@ -15,7 +15,7 @@ from hashlib import sha256
 from typing import Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
-from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
+from flobc.config.run_parameters import describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
@@ -23,7 +23,7 @@ from flobc.errors import UsageError
 from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
-from flobc.protocol.params import PICO
+from flobc.protocol.params import PICO, ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.results.figures import SiteFigures
 from flobc.site.dataset_sizes import compare_with_claims, show_shares
@@ -151,7 +151,7 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
     if proposal.rounds:
         yield "rounds", f"{proposal.rounds}{'; then each site also trains alone' if proposal.compare_alone else ''}"
         yield "training", _join(_list_training(proposal))
-        usual = describe_params(ResolvedSettings().params)
+        usual = describe_params(ChainParams())
         other = {
             name: value for name, value in describe_params(proposal.genesis.params).items() if value != usual.get(name)
         }

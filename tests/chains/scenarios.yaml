@@ -23,9 +23,8 @@ joint_three_sites:
   training: {epochs: 4}
   data: {partition: "dirichlet:0.3", validator_partition: sites}
 too_few:
-  run: {trainers: 4, validators: 4, rounds: 7, sync: bsp, min_updates: 4, scoring: joint, codec: int16}
-  attacks: {trainers: ["sign_flip:factor=8@25%"]}
-  training: {epochs: 6}
+  run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, min_updates: 4, scoring: joint, codec: int16}
+  attacks: {trainers: ["nan@25%"]}
 reconfiguration:
   run: {trainers: 5, validators: 5, rounds: 7, sync: bap, scoring: joint, admission: open, round_timeout: 3s, aggregator: geometric_median, codec: int16}
   attacks: {validators: ["equivocating@20%"]}

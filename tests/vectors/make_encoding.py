@@ -227,7 +227,7 @@ def build_invalid() -> list[dict[str, str]]:
         ("invalid_type_without_a_body", "record", timeout[:1], "WIRE-3"),
         ("invalid_optional_marker_2", "record", batch[:no_report] + b"\x02" + batch[no_report + 1 :], "WIRE-4"),
         ("invalid_last_optional_marker_255", "Header", encode(values["header"])[:-1] + b"\xff", "WIRE-4"),
-        ("invalid_enum_code", "Decision", decision[:reason] + b"\x07" + decision[reason + 1 :], "WIRE-4"),
+        ("invalid_enum_code", "Decision", decision[:reason] + b"\x08" + decision[reason + 1 :], "WIRE-4"),
         ("invalid_utf_8", "UpdateHeader", update.replace(word, word[:4] + b"\xff\xfe\xfd\xfc\xfb"), "WIRE-4"),
         ("invalid_utf_8_overlong", "UpdateHeader", update.replace(word, word[:4] + b"\xc0\xafabc"), "WIRE-4"),
         ("invalid_utf_8_surrogate", "UpdateHeader", update.replace(word, word[:4] + b"\xed\xa0\x80ab"), "WIRE-4"),

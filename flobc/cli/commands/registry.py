@@ -53,9 +53,13 @@ SECTIONS = {
             "genesis | member | reconfigure | scale | build-image | load-test | kafka | "
             "backup | restore | rebuild-ledger",
         ),
-        LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account"),
+        LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account | log"),
         LazyCommand("federation", "flobc.cli.commands.federation:federation", "new | show | change | approve"),
-        LazyCommand("study", "flobc.cli.commands.study:study", "propose | show | approve | decline | cancel | export"),
+        LazyCommand(
+            "study",
+            "flobc.cli.commands.study:study",
+            "propose | show | approve | decline | start | stop | export",
+        ),
     ),
 }
 

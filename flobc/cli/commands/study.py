@@ -30,8 +30,8 @@ from flobc.ports.sites import SiteClient
 from flobc.site.dataset_sizes import compare_with_data
 from flobc.site.directory import MODEL
 from flobc.site.overview import Overview, StudyView
-from flobc.site.public_files import copy_results, read_outcome_proof, read_overview, read_study
-from flobc.site.requests import Approve, Cancel, CheckAgain, Decline, StartNow
+from flobc.site.public_files import copy_results, read_outcome_proof, read_overview
+from flobc.site.requests import Approve, CheckAgain, Decline, StartNow
 from flobc.site.review import (
     SHORT_DIGEST,
     SHORT_DIGITS,
@@ -157,26 +157,6 @@ def _print_studies(overview: Overview, console: Console) -> None:
     console.answer(data, fields, (("study", "proposer", "data set", "stage", "this site"), rows) if rows else None)
 
 
-@study.command(example="study check relapse --dir south")
-@argument("name", NAME)
-@site_options
-def check(name: str, location: SiteLocation, console: Console) -> None:
-    """Try the waiting study NAME on this site's data again, as after you have mended it. Nothing is published."""
-    with location.open() as client:
-        overview = read_running(client)
-        view = _select_open(overview, find_studies(overview, name), "cannot check")[0]
-        if (
-            view.waits_for is None
-            or not (view.check or view.is_checking)
-            or read_study(client, overview, view).has_foreign_code
-        ):
-            raise UsageError(f"The site checks only a study that waits, and code only with: flobc study approve {name}")
-        ask_site(client, CheckAgain(view.digest))
-        view = find_study(_await_checks(client, view.name, console), view.name)
-    console.answer(view.model_dump(mode="json"), tuple(show_check(view)))
-    _require_fit([view])
-
-
 def _await_checks(client: SiteClient, name: str, console: Console) -> Overview:
     def describe_wait(overview: Overview) -> str:
         is_checking = any(view.is_checking for view in find_studies(overview, name))
@@ -201,7 +181,9 @@ def _require_fit(views: list[StudyView]) -> None:
 def approve(name: str, digest: str | None, location: SiteLocation, console: Console) -> None:
     """Approve the study NAME, with exactly this code and these settings. The site consents if its data fits."""
     with location.open() as client:
-        read_running(client)
+        for view in find_studies(read_running(client), name):
+            if digest is None and view.waits_for and view.check and view.check.findings:  # it may be mended by now
+                ask_site(client, CheckAgain(view.digest))
         overview = _await_checks(client, name, console)
         views = find_studies(overview, name)
         chosen = _select_open(overview, views, "cannot consent to")
@@ -290,30 +272,17 @@ def start(name: str, location: SiteLocation, console: Console) -> None:
     console.answer(view.model_dump(mode="json"), f"The study {view.name} has started{without}.")
 
 
-@study.command(example='study cancel relapse --reason "The label is wrong" --dir north')
-@argument("name", NAME)
-@option("--reason", SENTENCE, "a sentence that all members see", required=True)
-@site_options
-def cancel(name: str, reason: str, location: SiteLocation, console: Console) -> None:
-    """Take back this site's proposal NAME before the study starts. The name can then be used again."""
-    _end_study(name, Cancel, reason, location, console)
-
-
 @study.command(example='study stop relapse --reason "The learning rate is too high" --dir north')
 @argument("name", NAME)
 @option("--reason", SENTENCE, "a sentence that all members see", required=True)
 @site_options
 def stop(name: str, reason: str, location: SiteLocation, console: Console) -> None:
-    """End this site's running study NAME at all sites, without a model. Unused privacy returns to the budgets."""
-    _end_study(name, Stop, reason, location, console)
-
-
-def _end_study(name: str, kind: type[Cancel | Stop], reason: str, location: SiteLocation, console: Console) -> None:
+    """End this site's study NAME at all sites, without a model. Before its start, this frees the name."""
     with location.open() as client:
         overview = read_running(client)
         views = find_studies(overview, name)
         for view in reversed([view for view in views if not view.reported] or views):
-            overview = ask_site(client, kind(view.digest, reason))
+            overview = ask_site(client, Stop(view.digest, reason))
     views = find_studies(overview, name)
     console.answer(describe_views(views), "\n".join(f"The study {view.name} is {view.stage}." for view in views))
 

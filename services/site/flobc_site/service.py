@@ -50,7 +50,6 @@ from flobc.site.overview import (
 )
 from flobc.site.requests import (
     Approve,
-    Cancel,
     CheckAgain,
     Decline,
     Request,
@@ -281,7 +280,7 @@ class SiteService:
         require(self._link.problem is None, f"it cannot reach the board: {self._link.problem}")
         if board is None:
             return False
-        if isinstance(request, Cancel | StartNow | Stop):
+        if isinstance(request, StartNow | Stop):
             return self._conclude(request, board, now_s)
         if isinstance(request, FederationVersion):
             return self._approve_version(request, board, now_s)
@@ -315,10 +314,10 @@ class SiteService:
             require(refusal is None, f"{refusal}; to propose the study only to others, name them with --sites")
         return self._send(proposal, board, now_s)
 
-    def _conclude(self, request: Cancel | StartNow | Stop, board: Board, now_s: int) -> bool:
+    def _conclude(self, request: StartNow | Stop, board: Board, now_s: int) -> bool:
         study = board.studies.get(request.study)
         if study is None or study.proposed.record.site != self._state.key:
-            raise DataError("only its proposer can start, stop or cancel a study")
+            raise DataError("only its proposer can start or stop a study")
         if isinstance(request, StartNow):
             require(study.cancellation is None, f"the study is cancelled: {study.cancellation}")
             if study.started is not None:
@@ -326,8 +325,7 @@ class SiteService:
             if isinstance(start := build_start(study), Stop):
                 raise DataError(start.reason)
             return self._send(start, board, now_s)
-        require(isinstance(request, Stop) or study.started is None, "the study has started; use flobc study stop")
-        return bool(study.cancellation or study.stop) or self._send(Stop(request.study, request.reason), board, now_s)
+        return bool(study.cancellation or study.stop) or self._send(request, board, now_s)
 
     def _approve_version(self, version: FederationVersion, board: Board, now_s: int) -> bool:
         if version in board.federation.versions:

@@ -149,7 +149,7 @@ def test_a_steward_sees_new_code_and_then_its_differences(flobc, sites):
     assert "def train" not in shown
     assert "def train" in show(flobc, sites, "second", "--code")
 
-    flobc("study cancel first --reason Sorry --dir north")
+    flobc("study stop first --reason Sorry --dir north")
     wait_until(lambda: sites["south"].overview.find_study("first").stage == "cancelled")
     flobc("study decline first --reason 'The code is wrong' --dir south")
     assert "def train" in show(flobc, sites, "second"), "no approval is left to compare with"
@@ -193,7 +193,7 @@ def test_an_answer_is_final_and_all_members_see_it(flobc, sites):
     assert "(declined: Not our field)" in flobc(f"study approve relapse --digest {'0' * 32} --dir south", code=2)
     wait_until(lambda: "declined: Not our field" in flobc("study show relapse --dir west"))
     assert re.search(r"relapse +north +patients +proposed +waiting", flobc("study show --dir west"))
-    flobc("study cancel relapse --reason Sorry --dir north")
+    flobc("study stop relapse --reason Sorry --dir north")
     assert "cancelled: Sorry" in flobc("study export relapse --out model --wait --dir north", code=2)
 
 

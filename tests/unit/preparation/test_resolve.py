@@ -208,9 +208,9 @@ def test_every_way_in_gives_the_same_refusal(ways: WaysIn, tmp_path: Path, reque
         "optimizer=adam momentum=0.5",
         "trust=none trust_floor=50%",
         "preset=fedavg fault_penalty=10%",
-        "preset=fedavg accept_tolerance=5%",
+        "preset=fedavg scoring=none:tolerance=5%",
         "scoring=alone lone_validator=0%",
-        "scoring=alone dp_epsilon=1 accept_tolerance=5%",
+        "dp_epsilon=1 scoring=alone:tolerance=5%",
         "scoring=none max_regression=5%",
         "scoring=none known_to_differ=1",
         "dp_epsilon=1 server_momentum=0.5",
@@ -225,7 +225,7 @@ def test_every_way_in_gives_the_same_refusal(ways: WaysIn, tmp_path: Path, reque
 )
 def test_invalid_value_that_nothing_reads(line: str) -> None:
     """The last value of each line is the one."""
-    request = dict(word.split("=") for word in line.split())
+    request = dict(word.split("=", 1) for word in line.split())
     with pytest.raises(UsageError, match=PARAMETERS[list(request)[-1]].flag):
         resolve_keywords(task=SMALL["task"], **request)
 

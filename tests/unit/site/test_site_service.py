@@ -15,7 +15,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.site.directory import SiteDirectory
 from flobc.site.doctor_checks import examine_site
-from flobc.site.requests import Approve, Cancel, Decline, RestoreAccount, StartNow, encode_request
+from flobc.site.requests import Approve, Decline, RestoreAccount, StartNow, encode_request
 from flobc.site.study_folder import KEPT_UPDATES, PROGRESS, RESULT, StudyFolder
 from flobc.studies.consent import SERVE_S
 from flobc.studies.federation import build_next_version
@@ -367,8 +367,8 @@ def test_only_its_proposer_cancels_a_study(asking):
     digest = asking.propose()
     asking["south"].ask(Approve(digest))
     assert "already a study" in asking["north"].ask(asking.build_proposal(rounds=11))
-    assert "only its proposer" in asking["south"].ask(Cancel(digest, "No"))
-    assert asking["north"].ask(Cancel(digest, "A wrong label")) == ""
+    assert "only its proposer" in asking["south"].ask(Stop(digest, "No"))
+    assert asking["north"].ask(Stop(digest, "A wrong label")) == ""
     assert asking["south"].get_answer() == "withdrawn: the study was cancelled"
     assert asking["south"].ask(Approve(asking.propose(rounds=11))) == ""
 

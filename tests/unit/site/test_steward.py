@@ -102,7 +102,7 @@ def test_commands_notice_at_once_that_a_site_has_ended(sites, capsys):
     sites.propose()
     with mark_running(sites["south"].root):
         assert main(shlex.split("doctor --dir south")) == 0
-    for command, code in {"doctor": 1, "study check relapse": 2, "study export relapse --wait --out out": 2}.items():
+    for command, code in {"doctor": 1, "study start relapse": 2, "study export relapse --wait --out out": 2}.items():
         assert main(shlex.split(f"{command} --dir south")) == code
         assert "south does not run" in "".join(capsys.readouterr())
 
