@@ -40,7 +40,10 @@ class Persons:
     def __init__(self, table: Table, encoding: TableEncoding, min_patients: int = FEWEST_PERSONS) -> None:
         self.min_patients = min_patients
         self.table = table
-        self.column = find_person_column(table, encoding.columns, encoding.encode_labels(table))
+        # Another party may have written the encoding, and left out the column of the persons.
+        listed = {encoding.label.name, *(column.name for column in encoding.columns)}
+        others = (Column(name, "unused") for name in table.columns if name not in listed)
+        self.column = find_person_column(table, (*encoding.columns, *others), encoding.encode_labels(table))
         self.numbers = identify_persons(table, self.column)
 
     def count(self, values: Iterable[Value]) -> Counter[Value]:

@@ -154,7 +154,11 @@ def read_encoding(data: Any, name: str) -> TableEncoding:
         if data["format"] != FORMAT:
             raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
         columns = tuple(_unpack(Column, item) for item in data["columns"])
-        return TableEncoding(_unpack(Label, data["label"]), columns, data.get("split_by", ""))
+        label = _unpack(Label, data["label"])
+        texts = (label.name, *label.classes, *(text for each in columns for text in (each.name, *each.values)))
+        if not all(isinstance(text, str) for text in texts):
+            raise ValueError("its names, classes and values must be texts")
+        return TableEncoding(label, columns, data.get("split_by", ""))
     except (KeyError, TypeError, ValueError) as error:
         raise DataError(
             f"{name} is not an encoding of a table ({error}); write one with: flobc data describe"

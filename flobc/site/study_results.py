@@ -25,7 +25,12 @@ _GAPS: dict[Gap, str] = {
     "task": "has no figures, because the task shows no test examples",
     "failure": "could not measure the model",
 }
-_ENDS = {"declined": "declined", "withdrawn": "withdrew", "failed": "failed", "finished": "finished without a report"}
+_ENDS = {
+    "declined": "declined",
+    "withdrawn": "withdrew",
+    "failed": "failed",
+    "finished": "finished, but these results lack its report",
+}
 
 
 @dataclass(frozen=True)
@@ -96,7 +101,7 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
     sites = (
         _describe_site(by_site[name], name)
         if name in by_site
-        else SiteResult(name, None, "the study without it has not started", is_external=True)
+        else SiteResult(name, None, "these results lack the study without it", is_external=True)
         for name in proposal.sites
     )
     design = (
@@ -123,7 +128,8 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
 def describe_absence(outcome: Outcome, name: str) -> str:
     """Return why an invited site has no report."""
     status = outcome.statuses.get(name)
-    if IgnoredReport(name, "of another model") in outcome.ignored:
+    has_left = status is not None and status.state != "finished"  # this is signed, but the ignored reports are not
+    if not has_left and IgnoredReport(name, "of another model") in outcome.ignored:
         return "reported on another model"
     if status is None:
         return "has not reported" if name in outcome.study.consents else "took no part"

@@ -94,11 +94,10 @@ class Board:
 
     def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
         """Yield the study that delivered this one's first model, the study before that one, and so on."""
-        start = study.proposal.start
-        earlier = self.find_study(start.study) if start else None
-        if earlier is not None and earlier.started is not None:
-            yield earlier.started
-            yield from self.list_earlier(earlier.proposed)
+        started = {each.proposed.proposal.name: each.started for each in self.studies.values()}
+        while (start := study.proposal.start) and (earlier := started.get(start.study)):
+            yield earlier
+            study = earlier.proposed
 
 
 def build_board(federation: FederationFile) -> Board:
@@ -203,6 +202,8 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
     require(
         earlier is not None
         and earlier.proposed.proposal.rounds
+        # Otherwise the first site to report could pass off any weights as the study's.
+        and 2 * len(earlier.reports) > earlier.proposed.proposal.min_sites
         and find_reported_model(earlier.reports) == proposal.start_digest
         and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
         "the sites of the earlier study have not reported this model",

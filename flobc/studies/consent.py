@@ -229,11 +229,15 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     if has_forgotten(state, board):
         return state
     unanswered = list_unanswered(state, board, now_s)
+    known_before = len(state.participations)
     for study in unanswered:
         if refusal := find_refusal(site, state, study):
             state = decline(state, study, refusal)
         elif study.id in site.checks and _has_its_turn(state, board, study):
-            state = _answer(site, state, board, study, now_s)
+            # Its check was not compared with the consents of this call, so other patients wait for the next one.
+            new = (item for item in state.participations[known_before:] if item.consent)
+            if all(item.patients == site.checks[study.id].patients for item in new):
+                state = _answer(site, state, board, study, now_s)
     return _use_approvals(site, state, board, {study.id for study in unanswered})
 
 

@@ -19,6 +19,7 @@ from functools import cached_property
 from pathlib import Path
 
 import numpy as np
+from pydantic import TypeAdapter
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FileModels
@@ -144,6 +145,8 @@ class Job:
     def _check_table(self, options: TaskUri) -> None:
         from flobc.site.table_check import TableCheck  # noqa: PLC0415 - a study with code may lack the extra data
 
+        # The site too reads a schema that has passed. Python's limit on nesting depends on the caller; this does not.
+        TypeAdapter(object).validate_json(self._proposal.schema)
         table = TableCheck(self.find_data(TRAIN) / options.path, Path(SCHEMA), options)
         with self._examining("columns"):
             table.require_columns()

@@ -1,5 +1,6 @@
 """What a check decides, and which reports count."""
 
+import sys
 from dataclasses import replace
 
 import pytest
@@ -266,3 +267,36 @@ def test_invalid_figures_for_a_lower_threshold():
     study = Sites().propose(build_proposal()).proposed
     assert judge_check(PASSED, raised, {}, trains=True).error
     assert not build_report(study, raised, MODEL, Measurement(figures=FIGURES), Rows(), is_exact=True).figures
+
+
+def test_two_studies_that_arrive_together_are_compared():
+    """STUDY-17. Neither check knows that the other study has one patient more or less."""
+    sites = Sites(STANDING)
+    sites.publish(sign("north", build_description("all")))
+    study = propose_with(sites, PASSED.model_copy(update={"patients": 999}), build_description("all-but-one"))
+    assert sorted(study.consents) == ["east", "north", "west"]
+
+
+def test_one_early_report_names_no_model_of_the_federation():
+    """STUDY-19."""
+    sites = Sites(STANDING)
+    sites.propose(build_proposal())
+    study = sites.conclude()
+    later = sign("north", start_from(build_description()))
+    sites.publish(sign("north", report(study)))
+    assert "have not reported this model" in str(apply_record(sites.board, encode(later)).last_problem)
+    sites.publish(sign("south", report(study)))
+    sites.publish(later)
+
+
+def test_a_model_may_stem_from_any_number_of_studies():
+    """STUDY-20. One member can make such studies alone."""
+    sites = Sites(STANDING)
+    sites.propose(build_proposal())
+    study = sites.conclude()
+    studies = {}
+    for number in range(sys.getrecursionlimit() + 1):
+        proposal = replace(study.proposed.proposal, name=f"s{number}", start=EarlierModel(f"s{number - 1}", b""))
+        last = replace(study.proposed, proposal=proposal)
+        studies[number] = replace(study, proposed=last, started=replace(study.started, proposed=last))
+    assert len(list(replace(sites.board, studies=studies).list_earlier(last))) == len(studies) - 1
