@@ -63,7 +63,10 @@ def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]
         return tuple(cells)
     hidden = set(few)
     room = sum(counts[place] - (min_patients - 1) for place in few)
-    for place in reversed(range(len(cells))):
+    # By name, because two schemas with different orders would hide different cells.
+    for place in sorted(
+        range(len(cells)), key=lambda at: (cells[at].role != "value", cells[at].name, at), reverse=True
+    ):
         if room <= 0 and counts[place] >= min_patients:
             hidden.add(place)
             room += counts[place] - min_patients

@@ -30,6 +30,9 @@ from flobc.tasks.registry import split_flower_name
 from flobc.tasks.task_code import find_task_code
 from flobc.text.did_you_mean import suggest
 
+_TURN_S = 24 * 3600
+"""Between the deadlines in a series. After the default week, the eighth is still within reach of standing consent."""
+
 
 @dataclass(frozen=True)
 class Terms:
@@ -132,12 +135,13 @@ def build_series(
             name=name_fold(terms.name, out),
             series=terms.name,
             held_out=(out,),
+            deadline_s=first.deadline_s + turn * _TURN_S,
             min_validators=_count_validators(terms, [card for card in invited if card.name != out]),
             sizes={name: size for name, size in sizes.items() if name != out},
             known_to_differ=tuple(name for name in first.known_to_differ if name != out),
             compare_alone=terms.compare_alone,
         )
-        for out in first.sites
+        for turn, out in enumerate(first.sites)
     ]
 
 

@@ -88,6 +88,9 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
     try:
         if (folder / STUDY).exists():
             return _verify_study(folder, federation_id)
+        require(
+            not any((folder / name).exists() for name in (MODEL, CHAIN, REPORTS)), "a series has no files of one study"
+        )
         folds = [_verify_study(each, federation_id) for each in sorted((folder / FOLDS).glob("[!.]*"))]
         deliveries = tuple(fold.deliveries[0] for fold in folds)
         results = build_series_results(deliveries)

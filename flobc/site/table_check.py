@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cached_property
+from hashlib import sha256
 from pathlib import Path
 
 import numpy as np
@@ -45,13 +47,21 @@ class TableCheck:
         if missing:
             raise DataError(" ".join(f"The table has no column {name!r}{suggest(name, spare)}" for name in missing))
 
+    @cached_property
+    def _included(self) -> Table:
+        return drop_unlabelled(select_eligible(self._table, self._options.where)[0], self._schema.label.name)[0]
+
+    def hash_rows(self) -> str:
+        """Return the digest of the places of the rows that are eligible and have an outcome."""
+        return sha256(" ".join(map(self._included.locate, range(len(self._included)))).encode()).hexdigest()
+
     def list_findings(self, min_patients: int) -> Iterator[Finding]:
         """Yield the signs of other codes and other units, and of data that is not read.
 
         Other members can notice a warning, because the site then waits. So what few patients cause is only a note.
         """
         schema = self._schema
-        table, _ = drop_unlabelled(select_eligible(self._table, self._options.where)[0], schema.label.name)
+        table = self._included
         persons = Persons(table, schema, min_patients)
         label = schema.label
         target = () if label.classes else (Column(label.name, "number", label.mean, label.scale),)

@@ -13,6 +13,7 @@ Topic = Literal["packages", "device", "model", "columns", "data", "codes", "unit
 WITHOUT_VALUES: tuple[Topic, ...] = ("packages", "device", "model", "columns")
 """Findings about these depend on no patient's values."""
 MAX_SENTENCE = 1000
+_Digest = Annotated[str, Field(pattern="^[0-9a-f]{0,64}$")]
 _Count = Annotated[int, Field(ge=0, lt=2**63)]
 
 
@@ -36,6 +37,7 @@ class Check(_Model):
 
     Attributes:
         data: The digest of the data set's files, in hexadecimal.
+        rows: The digest of the places of a table's eligible rows, or empty for other data.
         patients: The number of eligible patients.
         trained: The number of patients on which the site would train.
         validated: The number on which its validator would measure.
@@ -43,7 +45,8 @@ class Check(_Model):
     """
 
     findings: tuple[Finding, ...] = ()
-    data: str = Field(default="", pattern="^[0-9a-f]{0,64}$")
+    data: _Digest = ""
+    rows: _Digest = ""
     patients: _Count = 0
     trained: _Count = 0
     validated: _Count = 0

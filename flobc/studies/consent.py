@@ -25,7 +25,7 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.studies.board import Board, BoardStudy
 from flobc.studies.checks import WITHOUT_VALUES, Check
-from flobc.studies.disclosure import Rows, describe_misfit, may_validate
+from flobc.studies.disclosure import Cohort, Rows, describe_cohort, describe_misfit, may_validate
 from flobc.studies.documents import validate_text
 from flobc.studies.federation import FederationFile
 from flobc.studies.policy import Rule, SitePolicy
@@ -70,7 +70,7 @@ class Participation:
         finished_s: When the site got the study's model, in seconds since 1970, or 0.
         has_chain: Whether the study trains, so that it needs a slot.
         data: The digest of the data set for which the consent holds.
-        patients: The exact number of patients in the study.
+        cohort: The patients in the study.
         rows: On which of them the site measures the model.
         report: What the site publishes at the end.
     """
@@ -90,7 +90,7 @@ class Participation:
     finished_s: U64 = 0
     has_chain: bool = True
     data: str = ""
-    patients: U64 = 0
+    cohort: Cohort = field(default_factory=Cohort)
     rows: Rows = Rows()
     report: Report | None = None
 
@@ -106,20 +106,36 @@ class Participation:
 
 
 @dataclass(frozen=True)
+class Approval:
+    """A steward's approval of a study, with the topics of the warnings that the site had shown by then."""
+
+    study: Digest
+    accepted: tuple[str, ...]
+
+    def covers(self, check: Check) -> bool:
+        """Return whether a check has neither an error nor a new kind of warning."""
+        return not check.error and all(item.topic in self.accepted for item in check.doubts)
+
+
+@dataclass(frozen=True)
 class SiteState:
     """All that a site must not forget.
 
     Attributes:
         key: Its public key.
-        approved: The studies that a steward has approved, and that wait for their check or their turn.
+        approved: The approvals that wait for their check or their turn.
         pauses: By data set, the study whose check has ended its standing consent. See ``find_pause``.
     """
 
     key: Key
     federation: FederationFile
     participations: tuple[Participation, ...] = ()
-    approved: tuple[Digest, ...] = ()
+    approved: tuple[Approval, ...] = ()
     pauses: dict[str, str] = field(default_factory=dict)
+
+    def find_approval(self, study: bytes) -> Approval | None:
+        """Return the approval of a study that the site has not used yet, or None."""
+        return next((item for item in self.approved if item.study == study), None)
 
     def find(self, study: bytes) -> Participation | None:
         """Return the site's answer to a study, or None."""
@@ -236,7 +252,7 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
         elif study.id in site.checks and _has_its_turn(state, board, study):
             # Its check was not compared with the consents of this call, so other patients wait for the next one.
             new = (item for item in state.participations[known_before:] if item.consent)
-            if all(item.patients == site.checks[study.id].patients for item in new):
+            if all(item.cohort == describe_cohort(site.checks[study.id]) for item in new):
                 state = _answer(site, state, board, study, now_s)
     return _use_approvals(site, state, board, {study.id for study in unanswered})
 
@@ -248,11 +264,13 @@ def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> lis
         for study in list_unanswered(state, board, now_s)
         if _has_its_turn(state, board, study)
         and not find_refusal(site, state, study)
-        and (not study.has_foreign_code or study.id in state.approved or _list_rules(site, state, board, study, now_s))
+        and (
+            not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s)
+        )
     ]
     running = (item for item in state.participations if item.proof and not item.end and item.study in board.studies)
     again = [
-        board.studies[item.study].proposed for item in running if item.study in state.approved or not item.has_chain
+        board.studies[item.study].proposed for item in running if state.find_approval(item.study) or not item.has_chain
     ]
     return again + waiting
 
@@ -267,19 +285,26 @@ def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: 
     needs_slot = bool(study.proposal.rounds) and _has_its_turn(state, board, study)
     if problem := find_refusal(site, state, study) or find_obstacle(site, state, board, needs_slot=needs_slot):
         raise DataError(problem)
-    return approve_data(state, study_id)
+    # Only the first open study of a series is checked when a steward approves them all.
+    alike = (key for key, other in board.studies.items() if key == study_id or _is_same_series(study, other.proposed))
+    return approve_data(state, study_id, [site.checks[key] for key in alike if key in site.checks])
 
 
-def approve_data(state: SiteState, study_id: bytes) -> SiteState:
-    """Return the state in which a study may use the data that passes its next check, also if it has started."""
-    return replace(state, approved=tuple(dict.fromkeys((*state.approved, study_id))))
+def approve_data(state: SiteState, study_id: bytes, shown: Iterable[Check]) -> SiteState:
+    """Return the state in which a study may use the data that passes its next check, also if it has started.
+
+    The steward accepts the warnings of the checks ``shown``.
+    """
+    topics = {item.topic for check in shown for item in check.findings if item.level == "warning"}
+    approval = Approval(study_id, tuple(sorted(topics)))
+    return state if state.find_approval(study_id) else replace(state, approved=(*state.approved, approval))
 
 
 def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> Wait:
     """Return what an unanswered study waits for at this site."""
     check = site.checks.get(study.id)
     rules = _list_rules(site, state, board, study, now_s)
-    if study.id not in state.approved and not (rules and (check is None or _accepts(rules, check, state, study))):
+    if not state.find_approval(study.id) and not (rules and (check is None or _accepts(rules, check, state, study))):
         return "steward"
     return "check" if check is None and _has_its_turn(state, board, study) else "turn"
 
@@ -289,8 +314,8 @@ def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, no
     check = site.checks[study.id]
     dataset = study.proposal.dataset
     is_free = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
-    if study.id in state.approved:
-        if check.error or not is_free:  # the steward can mend an error, and approve again
+    if (approval := state.find_approval(study.id)) is not None:
+        if not (approval.covers(check) and is_free):  # the steward can mend an error, and approve again
             return state
         state = replace(state, pauses={name: cause for name, cause in state.pauses.items() if name != dataset})
         return _set(
@@ -309,20 +334,26 @@ def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, no
 def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[bytes]) -> SiteState:
     """Return the state in which approved data has replaced changed data, and only pending approvals remain."""
     pending = []
-    for study in state.approved:
+    for approval in state.approved:
+        study = approval.study
         item = state.find(study)
         check = site.checks.get(study)
         is_open = study in unanswered if item is None else item.end is None
-        if not is_open or (check is not None and check.error):
+        if not is_open or (check is not None and not approval.covers(check)):
             continue
         if item is None or check is None or study not in board.studies:
-            pending.append(study)
+            pending.append(approval)
         elif item.consent and item.consent.validator and not may_validate(site.policy.datasets[item.dataset], check):
             state = _set(state, _end(item, Status(study, "failed", "its data changed, so it cannot validate any more")))
         else:
             rows = choose_rows(state, board, board.studies[study].proposed, check.data)
-            state = _set(state, replace(item, data=check.data, patients=check.patients, rows=rows))
+            state = _set(state, replace(item, data=check.data, cohort=describe_cohort(check), rows=rows))
     return replace(state, approved=tuple(pending))
+
+
+def _is_same_series(first: ProposedStudy, second: ProposedStudy) -> bool:
+    series = first.proposal.series
+    return bool(series) and (series, first.proposer) == (second.proposal.series, second.proposer)
 
 
 def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
@@ -330,13 +361,12 @@ def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
 
     Sites that filled their slots with different studies of a series would wait for each other.
     """
-    series = (study.proposal.series, study.proposer)
     for other in board.studies.values() if study.proposal.series else ():
         if other.proposed.id == study.id:
             break
         item = state.find(other.proposed.id)
         is_pending = other.is_open if item is None else item.end is None
-        if is_pending and (other.proposed.proposal.series, other.proposed.proposer) == series:
+        if is_pending and _is_same_series(study, other.proposed):
             return False
     return True
 
@@ -531,7 +561,7 @@ def _build_participation(site: Site, state: SiteState, board: Board, study: Prop
         consent=Consent(study.id, trainer, validator if validates else None, slot),
         is_scored_on=item.is_scored_on or (validates and dataset.validation_path == dataset.path),
         data=check.data,
-        patients=check.patients,
+        cohort=describe_cohort(check),
         rows=choose_rows(state, board, study, check.data),
     )
 

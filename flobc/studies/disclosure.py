@@ -14,8 +14,10 @@ counts and results     ``build_report``
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from hashlib import sha256
 
+from flobc.protocol.encoding import U64
 from flobc.results.disclosure import release
 from flobc.results.figures import SiteFigures
 from flobc.studies.checks import Check, Finding, Measurement, build_failure
@@ -34,6 +36,33 @@ class Rows:
     may_have_trained: bool = False
 
 
+@dataclass(frozen=True)
+class Cohort:
+    """What a site remembers of a study's patients, to compare later studies with it.
+
+    Attributes:
+        patients: Their exact number.
+        rows: Equal texts mean the same rows of the same table. It is empty for other data.
+        values: For each column of table 1, the digest of the values that it counts separately.
+    """
+
+    patients: U64 = 0
+    rows: str = ""
+    values: dict[str, str] = field(default_factory=dict)
+
+
+def describe_cohort(check: Check) -> Cohort:
+    """Return the cohort that a check has found."""
+    columns = () if check.figures is None else (check.figures.outcome, *check.figures.columns)
+    names = {
+        each.name: sorted(cell.name for cell in each.cells if cell.name and cell.count) for each in columns if each
+    }
+    values = {
+        column: sha256(repr(listed).encode()).hexdigest() for column, listed in names.items() if check.rows and listed
+    }
+    return Cohort(check.patients, check.rows and check.data + check.rows, values)
+
+
 def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     """Return whether the site may publish a validator's losses, which are exact."""
     cells = check.figures.outcome.cells if check.figures and check.figures.outcome and not dataset.validation else ()
@@ -43,10 +72,10 @@ def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     return dataset.validation_path is not None and check.validated >= dataset.min_patients and not has_few_events
 
 
-def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int], *, trains: bool) -> Check:
+def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Cohort], *, trains: bool) -> Check:
     """Return a job's check with the findings about its numbers of patients.
 
-    ``earlier`` has the number of patients in each study that has published figures of this data set.
+    ``earlier`` has the cohort of each study that has published figures of this data set.
     """
     if check.error is not None:
         return check
@@ -55,7 +84,7 @@ def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int]
     return check.model_copy(update={"findings": (*check.findings, *_judge_size(check, dataset, earlier, trains))})
 
 
-def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int], trains: bool) -> Iterator[Finding]:
+def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Cohort], trains: bool) -> Iterator[Finding]:
     fewest = dataset.min_patients
     used = check.trained if trains else check.patients
     if used < fewest:
@@ -66,14 +95,25 @@ def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, int]
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
-    for name, count in earlier.items():
-        if 0 < (difference := abs(count - check.patients)) < fewest:
+    cohort = describe_cohort(check)
+    for name, other in earlier.items():
+        if difference := _compare_cohorts(cohort, other, fewest):
             sentence = (
-                f"The study differs from {name} by {show_count(difference, 'patient')}, so the difference between "
-                "their reports can reveal single patients."
+                f"Compared with {name}, the study {difference}, so both reports together can reveal single patients."
             )
             yield Finding(topic="size", level="warning", sentence=sentence)
             break
+
+
+def _compare_cohorts(new: Cohort, old: Cohort, fewest: int) -> str | None:
+    """Return how two reports can be subtracted, or None. Cohorts whose sizes are far apart differ by enough."""
+    difference = abs(new.patients - old.patients)
+    if difference:
+        return f"differs by {show_count(difference, 'patient')}" if difference < fewest else None
+    if new.rows and old.rows and new.rows != old.rows and fewest > 1:
+        return "has as many patients, but not exactly the same rows"
+    regrouped = [name for name, values in new.values.items() if old.values.get(name, values) != values]
+    return f"lists other values of {regrouped[0]!r}" if regrouped and fewest > 1 else None
 
 
 def describe_misfit(finding: Finding) -> str:

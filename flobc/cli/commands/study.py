@@ -172,6 +172,9 @@ def _require_fit(views: list[StudyView]) -> None:
                 f"{view.name} does not fit this site ({error.topic}). {error.sentence} Mend this and approve the "
                 f"study, or run: flobc study decline {view.series or view.name}"
             )
+        if view.check and view.waits_for == "steward":
+            warnings = " ".join(item.sentence for item in view.check.findings if item.level == "warning")
+            raise DataError(f"The check of {view.name} has a new warning. {warnings} To accept it, approve again.")
 
 
 @study.command(example="study approve relapse --dir south")
@@ -192,7 +195,7 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
             _confirm(name, [read_review(client, overview, view) for view in chosen], console)
         elif not compute_review_digest(views).hex().startswith(digest):
             raise UsageError(f"The study {name} now has another digest; review it with: flobc study show {name}")
-        for view in chosen:
+        for view in reversed(chosen):  # the first is checked again, and its findings count for all of a series
             ask_site(client, Approve(view.digest))
         views = [
             view

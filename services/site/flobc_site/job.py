@@ -114,16 +114,17 @@ class Job:
     def check(self) -> Check:
         """Return what stands in the way of the study. The check ends at its first error."""
         data = ""
+        rows = ""
         counted = Check()
         with suppress(_MisfitError), self._examining("data"):
             data = self.hash_data()
             if self._options and self._proposal.schema:
-                self._check_table(self._options)
+                rows = self._check_table(self._options)
             if self._options and self._proposal.kind == "description":  # this needs no model, and so no torch
                 counted = _count(describe_site(self._options, self.find_data(TRAIN), self.plan.min_patients))
             else:
                 counted = self._check_task()
-        return counted.model_copy(update={"findings": tuple(self._findings), "data": data})
+        return counted.model_copy(update={"findings": tuple(self._findings), "data": data, "rows": rows})
 
     @contextmanager
     def _examining(self, topic: Topic) -> Iterator[None]:
@@ -142,7 +143,8 @@ class Job:
     def _warn(self, topic: Topic, sentence: str) -> None:
         self._findings.append(Finding(topic=topic, level="warning", sentence=sentence[:MAX_SENTENCE]))
 
-    def _check_table(self, options: TaskUri) -> None:
+    def _check_table(self, options: TaskUri) -> str:
+        """Compare the table with the schema, and return the digest of the study's rows."""
         from flobc.site.table_check import TableCheck  # noqa: PLC0415 - a study with code may lack the extra data
 
         # The site too reads a schema that has passed. Python's limit on nesting depends on the caller; this does not.
@@ -152,6 +154,7 @@ class Job:
             table.require_columns()
         with self._examining("codes"):
             self._findings += table.list_findings(self.plan.min_patients)
+        return table.hash_rows()
 
     def _check_task(self) -> Check:
         for unmet in list_unmet(self._proposal.requirements):

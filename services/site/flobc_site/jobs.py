@@ -76,7 +76,9 @@ class StudyJobs:
             if job.found and name in policy.datasets and job.plan.min_patients == policy.datasets[name].min_patients:
                 others = (item for item in state.participations if item.dataset == name and item.study != digest)
                 earlier = {
-                    item.name: item.patients for item in others if item.is_exact and (item.report or not item.end)
+                    item.name: item.cohort
+                    for item in others
+                    if item.is_exact and item.cohort.patients and (item.report or not item.end)
                 }
                 checks[digest] = judge_check(job.found, policy.datasets[name], earlier, trains=job.plan.trains)
         return checks

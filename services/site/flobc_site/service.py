@@ -73,6 +73,7 @@ from flobc.studies.consent import (
     find_refusal,
     finish,
     has_forgotten,
+    list_to_check,
     list_unanswered,
     list_unpublished,
     restore_account,
@@ -289,7 +290,9 @@ class SiteService:
         if isinstance(request, Approve):
             self._approve(request.study, site, board, now_s)
         elif isinstance(request, CheckAgain):
-            self._jobs.forget(request.study)
+            study = self._load_proposal(request.study)
+            if study in list_to_check(site, self._state, board, now_s):  # otherwise its findings would just be gone
+                self._jobs.forget(study.id)
         else:
             self._store(restore_account(self._state, board))
         return True
@@ -299,9 +302,12 @@ class SiteService:
         require(unusable is None, str(unusable))
         item = self._state.find(study)
         has_other_data = item is not None and self._has_other_data(site, item)
-        state = approve_data(self._state, study) if has_other_data else approve(site, self._state, board, study, now_s)
+        check = site.checks.get(study)
+        if has_other_data:
+            state = approve_data(self._state, study, filter(None, [check]))
+        else:
+            state = approve(site, self._state, board, study, now_s)
         if state != self._state:
-            check = site.checks.get(study)
             may_be_mended = has_other_data or (check is not None and check.doubts)
             self._jobs.forget(study, inf if may_be_mended else now_s - FRESH_S)
             self._store(state)
@@ -422,8 +428,8 @@ class SiteService:
             item.id: describe_wait(site, state, board, item, now_s) for item in list_unanswered(state, board, now_s)
         }
         for item in state.participations:
-            if item.study in state.approved or self._has_other_data(site, item):
-                waits[item.study] = "check" if item.study in state.approved else "steward"
+            if state.find_approval(item.study) or self._has_other_data(site, item):
+                waits[item.study] = "check" if state.find_approval(item.study) else "steward"
         for view in views:
             changes = {"waits_for": waits.get(view.digest), "is_checking": self._jobs.is_checking(view.digest)}
             yield view.model_copy(update=changes)

@@ -308,3 +308,26 @@ def test_studies_of_another_protocol_version_are_named_and_hide_nothing(flobc, t
         words = f"protocol version {PROTOCOL_VERSION}, but this release of FLoBC has version {PROTOCOL_VERSION + 1}"
         assert flobc("study show --dir south").count(words) == 2
         assert words in flobc("study show relapse --dir south", code=2)
+
+
+def test_a_series_is_reviewed_approved_and_stopped_as_one(flobc, sites):
+    digest = flobc(f"study propose cv synthetic --leave-one-site-out {TERMS}").split()[0]
+    assert "only measures" in show(flobc, sites, "cv-west")
+    assert re.findall(r"only measures +(\w+)", flobc("study show cv --dir south")) == list(NAMES)
+    flobc(f"study approve cv --digest {digest} --dir south")
+    assert [view.waits_for for view in sites["south"].overview.studies] == [None, "turn", "turn", "turn"]
+    assert "already a study cv" in flobc(f"study propose cv synthetic {TERMS}", code=2)
+    assert flobc("study stop cv --reason Sorry --dir north").count("is cancelled") == 4
+
+
+def test_a_dry_run_shows_the_schema_and_the_sites_counts_and_publishes_nothing(flobc, sites):
+    write_table()
+    Path("north/site.yaml").write_text("datasets: {patients: {path: ../table.csv}}")
+    wait_until(lambda: "table.csv" in sites["north"].overview.model_dump_json())
+    eligible = sum(float(row.split(",")[0]) >= 55 for row in Path("table.csv").read_text().split()[1:])
+    shown = flobc(f"study propose overview --label relapse --where 'age>=55' --rounds 0 --dry-run {TERMS}")
+    assert '"name": "weight"' in shown
+    assert re.search(f"patients +{eligible}; not eligible {200 - eligible}", shown)
+    assert not sites.read_board()
+    assert "--epochs has no effect" in flobc(f"study propose overview --rounds 0 --epochs 2 {TERMS}", code=2)
+    assert "--label" in flobc(f"study propose overview --rounds 0 {TERMS}", code=2)

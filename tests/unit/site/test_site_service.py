@@ -15,8 +15,9 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.site.directory import SiteDirectory
 from flobc.site.doctor_checks import examine_site
-from flobc.site.requests import Approve, Decline, RestoreAccount, StartNow, encode_request
+from flobc.site.requests import Approve, CheckAgain, Decline, RestoreAccount, StartNow, encode_request
 from flobc.site.study_folder import KEPT_UPDATES, PROGRESS, RESULT, StudyFolder
+from flobc.studies.checks import Finding
 from flobc.studies.consent import SERVE_S
 from flobc.studies.federation import build_next_version
 from flobc.studies.records import Status, Stop, sign_record
@@ -466,3 +467,17 @@ def test_kept_updates_are_private_and_never_a_link(tmp_path):
     assert folder.take_updates(out)
     assert folder.take_updates(out), "a site may be killed before it stores its state"
     assert out.parent.stat().st_mode & 0o077 == 0
+
+
+def test_an_approval_does_not_cover_a_warning_that_comes_after_it(asking):
+    """STUDY-18."""
+    site = asking["south"]
+    site.runner.check = PASSED.model_copy(
+        update={"findings": (Finding(topic="packages", level="warning", sentence="Old."),)}
+    )
+    digest = asking.propose(files=CODE)
+    site.ask(Approve(digest))
+    site.ask(CheckAgain(digest))
+    assert (site.get_view().waits_for, site.get_view().check.findings[0].sentence) == ("steward", "Old.")
+    site.ask(Approve(digest))
+    assert site.get_answer() == "consented"

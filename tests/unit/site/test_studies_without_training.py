@@ -18,6 +18,7 @@ from sklearn.metrics import roc_auc_score
 from flobc.cli.main import main
 from flobc.data.task_uri import TaskUri
 from flobc.errors import VerificationError
+from flobc.results.figures import parse_figures
 from flobc.site.audit_log import AUDIT_LOG, read_entries
 from flobc.site.doctor_checks import examine_site
 from flobc.site.earlier_model import load_origin
@@ -327,3 +328,22 @@ def test_changed_data_is_reported_only_after_another_approval(sites):
     south.ask(Approve(digest))
     assert b'"patients":230' in sites.read_board()
     assert not south.overview.problems
+
+
+@pytest.mark.parametrize("change", ["row", "values", "order"])
+def test_two_descriptions_cannot_be_subtracted_without_a_steward(sites, change):
+    """STUDY-17, RESULTS-4."""
+    south = sites["south"]
+    digest = propose(sites)
+    schema = json.loads(south.link.board.studies[digest].proposed.proposal.schema)
+    values = schema["columns"][2]["values"]
+    schema["columns"][2]["values"] = {"row": values, "values": [*values, "kuru"], "order": values[::-1]}[change]
+    if change == "row":
+        replace_text(south.runner.table, "kuru", "gout")
+    propose(sites, "again", schema=json.dumps(schema).encode())
+    if change == "order":
+        reports = [parse_figures(study.reports["south"].figures) for study in south.link.board.studies.values()]
+        assert len({frozenset(figures.columns[2].cells) for figures in reports}) == 1
+    else:
+        assert south.get_view("again").waits_for == "steward"
+        assert "Compared with relapse" in south.get_view("again").check.findings[0].sentence

@@ -10,7 +10,7 @@ from flobc.results.figures import Cell, Characteristic
 from flobc.studies.board import apply_record
 from flobc.studies.checks import Check, Finding, Measurement
 from flobc.studies.consent import approve, choose_rows, compute_spent, decline, find_pause, finish, list_to_check
-from flobc.studies.disclosure import Rows, build_report, judge_check, may_validate
+from flobc.studies.disclosure import Cohort, Rows, build_report, judge_check, may_validate
 from flobc.studies.records import Consent, EarlierModel, Status, Stop, decode_body
 from flobc.studies.reports import IgnoredReport
 from tests.support.studies import (
@@ -124,7 +124,9 @@ def test_no_loss_is_of_too_few_patients(validated, validates):
 )
 def test_too_few_patients_and_too_small_a_difference(trained, earlier, levels):
     """STUDY-17."""
-    check = judge_check(Check(patients=100, trained=trained, validated=5), DATASET, {"old": earlier}, trains=True)
+    check = judge_check(
+        Check(patients=100, trained=trained, validated=5), DATASET, {"old": Cohort(earlier)}, trains=True
+    )
     assert [item.level for item in check.findings] == levels
 
 
