@@ -80,7 +80,7 @@ def write_cohort() -> str:
     persons = list(csv.reader(text.partition("@data")[2].strip().replace("?", "").splitlines()))
     tables: dict[str, list[list[str]]] = {}
     for age, sex, year, kappa, lambda_, _, creatinine, mgus, days, state, _ in persons:
-        # Whoever was lost to follow-up within five years has no outcome.
+        # A person who was lost to follow-up within five years has no outcome.
         died = "no" if float(days) >= FIVE_YEARS_DAYS else "yes" if state == "dead" else ""
         tables.setdefault(SITES_BY_YEAR.get(year, LATER_SITE), []).append(
             [age, sex, kappa, lambda_, creatinine, mgus, died]

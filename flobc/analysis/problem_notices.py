@@ -69,7 +69,7 @@ _LEFT_OUT = {
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
     "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
     "rule": "the aggregation rule drops updates that differ from the majority",
-    "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Mend what keeps the "
+    "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Fix what keeps the "
     "other updates out, or train with more sites or a lower minimum",
 }
 _SMALL = {
@@ -97,7 +97,7 @@ _ADVICE = {
     "duplicate": "Check the data of {}, whose updates are copies of others.",
     "too_long": "Check the scale of the data of {}, whose updates are left out as too long.",
     "rule": "Check the data of {}, whose updates the aggregation rule leaves out.",
-    "too_few": "Mend the trainers that are rejected, because the updates of {} alone are too few for a step.",
+    "too_few": "Fix the trainers that are rejected, because the updates of {} alone are too few for a step.",
     "clipped": "Check the scale of the data of {}, whose updates are shortened.",
     "stale": "Find a faster machine for {}, whose updates arrive late.",
     "reweighted": "Check the data of {}, whose updates differ from the majority.",

@@ -43,7 +43,7 @@ class JobPlan(BaseModel):
     Attributes:
         trains: Whether the site trains, and does not only measure.
         is_external: Whether it measures on all rows, and not on the test rows.
-        has_validation: Whether its validator reads other data than its trainer.
+        has_validation: Whether the data set has separate data for a validator.
         environment: Variables for the study's code.
     """
 

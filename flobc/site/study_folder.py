@@ -37,7 +37,7 @@ from flobc.runtime.credentials import KafkaAccess
 from flobc.site.delivered_files import verify_result
 from flobc.site.directory import SiteSecrets
 from flobc.site.job_folder import MAX_FIGURES_BYTES
-from flobc.studies.checks import Measurement
+from flobc.studies.checks import SiteMeasurement
 from flobc.studies.consent import compute_trainer_budget, derive_node_seed
 from flobc.studies.documents import encode_document
 from flobc.studies.federation import FederationFile
@@ -189,12 +189,12 @@ class StudyFolder:
         """Return whether the supervisor has stopped the trainer for good, and exported the model."""
         return (self.work / RESULT).exists()
 
-    def read_measurement(self) -> Measurement:
+    def read_measurement(self) -> SiteMeasurement:
         """Return what the supervisor has measured before it wrote the result."""
         try:
-            return Measurement.model_validate_json(read_regular(self.work / MEASUREMENT, MAX_FIGURES_BYTES) or b"")
+            return SiteMeasurement.model_validate_json(read_regular(self.work / MEASUREMENT, MAX_FIGURES_BYTES) or b"")
         except (DataError, OSError, ValidationError):
-            return Measurement(failure="The file with the site's figures is missing, damaged or too large.")
+            return SiteMeasurement(failure="The file with the site's figures is missing, damaged or too large.")
 
     def take_result(self, study: StartedStudy, out: Path) -> bytes:
         """Copy the model and the chain to ``out``, and return the model's digest. **Raises** like ``verify_result``."""

@@ -68,7 +68,7 @@ def build_failure(sentence: str) -> Check:
     return Check(findings=(Finding(topic="training", level="error", sentence=sentence),))
 
 
-class Measurement(_Model):
+class SiteMeasurement(_Model):
     """A site's exact figures of a study's model, or the ``failure`` that prevented them. It stays at the site.
 
     ``Report`` has the meanings of the other fields.

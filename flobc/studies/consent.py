@@ -25,7 +25,7 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.studies.board import Board, BoardStudy
 from flobc.studies.checks import WITHOUT_VALUES, Check
-from flobc.studies.disclosure import Cohort, Rows, describe_cohort, describe_misfit, may_validate
+from flobc.studies.disclosure import CohortSummary, Exposure, describe_cohort, describe_misfit, may_validate
 from flobc.studies.documents import validate_text
 from flobc.studies.federation import FederationFile
 from flobc.studies.policy import Rule, SitePolicy
@@ -71,7 +71,7 @@ class Participation:
         has_chain: Whether the study trains, so that it needs a slot.
         data: The digest of the data set for which the consent holds.
         cohort: The patients in the study.
-        rows: On which of them the site measures the model.
+        exposure: What the model that the site measures has seen of them.
         report: What the site publishes at the end.
     """
 
@@ -90,8 +90,8 @@ class Participation:
     finished_s: U64 = 0
     has_chain: bool = True
     data: str = ""
-    cohort: Cohort = field(default_factory=Cohort)
-    rows: Rows = Rows()
+    cohort: CohortSummary = field(default_factory=CohortSummary)
+    exposure: Exposure = Exposure()
     report: Report | None = None
 
     @property
@@ -315,7 +315,7 @@ def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, no
     dataset = study.proposal.dataset
     is_free = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
     if (approval := state.find_approval(study.id)) is not None:
-        if not (approval.covers(check) and is_free):  # the steward can mend an error, and approve again
+        if not (approval.covers(check) and is_free):  # the steward can fix an error, and approve again
             return state
         state = replace(state, pauses={name: cause for name, cause in state.pauses.items() if name != dataset})
         return _set(
@@ -346,8 +346,8 @@ def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[b
         elif item.consent and item.consent.validator and not may_validate(site.policy.datasets[item.dataset], check):
             state = _set(state, _end(item, Status(study, "failed", "its data changed, so it cannot validate any more")))
         else:
-            rows = choose_rows(state, board, board.studies[study].proposed, check.data)
-            state = _set(state, replace(item, data=check.data, cohort=describe_cohort(check), rows=rows))
+            exposure = find_exposure(state, board, board.studies[study].proposed, check.data)
+            state = _set(state, replace(item, data=check.data, cohort=describe_cohort(check), exposure=exposure))
     return replace(state, approved=tuple(pending))
 
 
@@ -405,8 +405,8 @@ def finish(state: SiteState, report: Report, published: int | None, now_s: int) 
     return _set(state, replace(item, finished_s=now_s, report=report))
 
 
-def choose_rows(state: SiteState, board: Board, study: ProposedStudy, data: str = "") -> Rows:
-    """Return which rows the site measures in a study, if its data set has the digest ``data`` (STUDY-20)."""
+def find_exposure(state: SiteState, board: Board, study: ProposedStudy, data: str = "") -> Exposure:
+    """Return what a study's model has seen at the site, if its data set has the digest ``data`` (STUDY-20)."""
     name = _get_name(state, study)
     earlier = [item.proposed for item in board.list_earlier(study) if name in item.trainers]
 
@@ -418,7 +418,7 @@ def choose_rows(state: SiteState, board: Board, study: ProposedStudy, data: str 
             study.proposal.seed,
         )
 
-    return Rows(not earlier and name not in study.proposal.trainers, not all(map(is_divided_alike, earlier)))
+    return Exposure(not earlier and name not in study.proposal.trainers, not all(map(is_divided_alike, earlier)))
 
 
 def record_crash(state: SiteState, study: bytes) -> SiteState:
@@ -562,7 +562,7 @@ def _build_participation(site: Site, state: SiteState, board: Board, study: Prop
         is_scored_on=item.is_scored_on or (validates and dataset.validation_path == dataset.path),
         data=check.data,
         cohort=describe_cohort(check),
-        rows=choose_rows(state, board, study, check.data),
+        exposure=find_exposure(state, board, study, check.data),
     )
 
 

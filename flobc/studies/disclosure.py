@@ -1,9 +1,9 @@
-"""Decide what a site may publish about a data set: the one place that applies its threshold and budget (STUDY-17).
+"""Decide what a site may publish about a data set, by its threshold and its budget (STUDY-17).
 
 =====================  ==========================================================================================
 what leaves            rule
 =====================  ==========================================================================================
-a schema               ``flobc.site.proposal_disclosure`` applies both, because only a command reads the data
+a schema               ``flobc.site.proposal_disclosure`` applies both in the researcher's command (ADR 63)
 updates                ``judge_check`` refuses too few patients, and ``find_refusal`` keeps the budget
 a validator's losses   ``may_validate``
 an error               ``describe_misfit``: one word
@@ -15,12 +15,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from hashlib import sha256
 
 from flobc.protocol.encoding import U64
 from flobc.results.disclosure import release
 from flobc.results.figures import SiteFigures
-from flobc.studies.checks import Check, Finding, Measurement, build_failure
+from flobc.studies.checks import Check, Finding, SiteMeasurement, build_failure
 from flobc.studies.policy import DatasetPolicy
 from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import Gap, Proposal, Report, format_figures
@@ -29,38 +28,36 @@ from flobc.version import __version__
 
 
 @dataclass(frozen=True)
-class Rows:
-    """On which rows a site measures a model: on all if it ``is_external``, and else on its test rows."""
+class Exposure:
+    """What a model has seen of a site's rows. An external site measures all of them, and any other its test rows."""
 
     is_external: bool = False
     may_have_trained: bool = False
 
 
 @dataclass(frozen=True)
-class Cohort:
+class CohortSummary:
     """What a site remembers of a study's patients, to compare later studies with it.
 
     Attributes:
         patients: Their exact number.
         rows: Equal texts mean the same rows of the same table. It is empty for other data.
-        values: For each column of table 1, the digest of the values that it counts separately.
+        counts: For each column of table 1, the exact counts of the cells that have patients.
     """
 
     patients: U64 = 0
     rows: str = ""
-    values: dict[str, str] = field(default_factory=dict)
+    counts: dict[str, dict[str, U64]] = field(default_factory=dict)
 
 
-def describe_cohort(check: Check) -> Cohort:
+def describe_cohort(check: Check) -> CohortSummary:
     """Return the cohort that a check has found."""
-    columns = () if check.figures is None else (check.figures.outcome, *check.figures.columns)
-    names = {
-        each.name: sorted(cell.name for cell in each.cells if cell.name and cell.count) for each in columns if each
+    columns = (check.figures.outcome, *check.figures.columns) if check.figures and check.rows else ()
+    counts = {
+        column.name: {f"{cell.role} {cell.name}".rstrip(): cell.count for cell in column.cells if cell.count}
+        for column in filter(None, columns)
     }
-    values = {
-        column: sha256(repr(listed).encode()).hexdigest() for column, listed in names.items() if check.rows and listed
-    }
-    return Cohort(check.patients, check.rows and check.data + check.rows, values)
+    return CohortSummary(check.patients, check.rows and check.data + check.rows, counts)
 
 
 def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
@@ -72,7 +69,7 @@ def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     return dataset.validation_path is not None and check.validated >= dataset.min_patients and not has_few_events
 
 
-def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Cohort], *, trains: bool) -> Check:
+def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, trains: bool) -> Check:
     """Return a job's check with the findings about its numbers of patients.
 
     ``earlier`` has the cohort of each study that has published figures of this data set.
@@ -84,7 +81,9 @@ def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Coho
     return check.model_copy(update={"findings": (*check.findings, *_judge_size(check, dataset, earlier, trains))})
 
 
-def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Cohort], trains: bool) -> Iterator[Finding]:
+def _judge_size(
+    check: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], trains: bool
+) -> Iterator[Finding]:
     fewest = dataset.min_patients
     used = check.trained if trains else check.patients
     if used < fewest:
@@ -96,7 +95,7 @@ def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Coho
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
     cohort = describe_cohort(check)
-    for name, other in earlier.items():
+    for name, other in earlier.items() if fewest > 1 else ():
         if difference := _compare_cohorts(cohort, other, fewest):
             sentence = (
                 f"Compared with {name}, the study {difference}, so both reports together can reveal single patients."
@@ -105,15 +104,20 @@ def _judge_size(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Coho
             break
 
 
-def _compare_cohorts(new: Cohort, old: Cohort, fewest: int) -> str | None:
-    """Return how two reports can be subtracted, or None. Cohorts whose sizes are far apart differ by enough."""
+def _compare_cohorts(new: CohortSummary, old: CohortSummary, fewest: int) -> str | None:
+    """Return how the difference between two reports can describe too few patients, or None."""
     difference = abs(new.patients - old.patients)
-    if difference:
-        return f"differs by {show_count(difference, 'patient')}" if difference < fewest else None
-    if new.rows and old.rows and new.rows != old.rows and fewest > 1:
+    if 0 < difference < fewest:
+        return f"differs by {show_count(difference, 'patient')}"
+    if not difference and new.rows and old.rows and new.rows != old.rows:
         return "has as many patients, but not exactly the same rows"
-    regrouped = [name for name, values in new.values.items() if old.values.get(name, values) != values]
-    return f"lists other values of {regrouped[0]!r}" if regrouped and fewest > 1 else None
+    for name, cells in new.counts.items():
+        before = old.counts.get(name, cells)
+        if cells.keys() != before.keys() and "other" in {*cells, *before}:
+            return f"lists other values of {name!r}"
+        if any(0 < abs(cells.get(key, 0) - before.get(key, 0)) < fewest for key in {*cells, *before}):
+            return f"has a count of {name!r} that differs by fewer than {fewest} patients"
+    return None
 
 
 def describe_misfit(finding: Finding) -> str:
@@ -135,8 +139,8 @@ def build_report(
     study: ProposedStudy,
     dataset: DatasetPolicy | None,
     model: bytes | None,
-    measured: Measurement,
-    rows: Rows,
+    measured: SiteMeasurement,
+    exposure: Exposure,
     *,
     is_exact: bool,
 ) -> Report:
@@ -155,8 +159,8 @@ def build_report(
         study=study.id,
         model=model,
         software=__version__,
-        is_external=rows.is_external,
-        may_have_trained=rows.may_have_trained or (measured.has_changed_data and not rows.is_external),
+        is_external=exposure.is_external,
+        may_have_trained=exposure.may_have_trained or (measured.has_changed_data and not exposure.is_external),
         has_changed_data=measured.has_changed_data,
         recomputed=min(measured.recomputed, study.proposal.rounds),
         gap=gap,

@@ -95,7 +95,7 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
 
 
 def find_reported_model(reports: Mapping[str, Report]) -> bytes | None:
-    """Return the model that more than half of the reports name, or None. Whoever has the chain asks that instead."""
+    """Return the model that more than half of the reports name, or None. A chain, if present, decides instead."""
     counts = Counter(report.model for report in reports.values())
     return next((model for model, count in counts.items() if 2 * count > len(reports)), None)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.kafka import KafkaTopic
+from flobc.chain.run_directory import load_genesis_file
 from flobc.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.certificates import build_authority
@@ -192,15 +193,22 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
 
 
 def test_a_budget_holds_across_studies(federation):
-    """STUDY-10, STUDY-23."""
+    """STUDY-10, STUDY-19, STUDY-23."""
     sites, _, identifier, _ = federation
     policy = sites.folder / "west" / "site.yaml"
     before, _, after = policy.read_text().rpartition("# epsilon: 8")
     policy.write_text(f"{before}epsilon: 4{after}")
     wait_until(lambda: sites.read("west").datasets["genomes"].budget == 4)
     terms = "synthetic --dataset genomes --rounds 3 --round-timeout 1h --dp-epsilon 3 --purpose Private --dir north"
-    sites.run(f"flobc study propose first {terms}")
+    sites.run("flobc run synthetic --rounds 1 --trainers 2 --validators 1 --workers 1 --dir run")
+    sites.run("flobc model export run --out earlier")
+    digest = sites.ask(f"flobc study propose first {terms} --start-from earlier")["digest"]
+    for name in SITES:
+        sites.wait_for(name, "first")
+        sites.run(f"flobc study approve first --digest {digest} --dir {name}")
     sites.run("flobc study export first --out first --wait --dir north")
+    earlier = json.loads((sites.folder / "earlier/flobc.json").read_text())["model_digest"]
+    assert load_genesis_file(sites.folder / "first/model/genesis").initial_model.hex() == earlier
     assert sites.wait_for("west", "first", lambda view: view.files).validators == ("north", "south")
     assert [site.name for site in verify_export(sites.folder / "first").results.sites if site.figures is None] == [
         "west"

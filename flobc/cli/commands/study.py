@@ -51,6 +51,9 @@ from flobc.studies.disclosure import describe_misfit
 from flobc.studies.documents import explaining, validate_text
 from flobc.studies.records import Stop
 
+_ARRIVAL_S = 2.0
+"""Ten steps of a site. A mistyped name is reported so much later."""
+
 
 @click.group(cls=Group)
 def study() -> None:
@@ -157,6 +160,14 @@ def _print_studies(overview: Overview, console: Console) -> None:
     console.answer(data, fields, (("study", "proposer", "data set", "stage", "this site"), rows) if rows else None)
 
 
+def _await_proposal(client: SiteClient, name: str) -> Overview:
+    """Return the overview, after a moment if it lacks the study. A script may answer faster than the site reads."""
+    until_s = time.monotonic() + _ARRIVAL_S
+    while not (overview := read_overview(client)).list_studies(name) and time.monotonic() < until_s:
+        time.sleep(_ARRIVAL_S / 20)
+    return overview
+
+
 def _await_checks(client: SiteClient, name: str, console: Console) -> Overview:
     def describe_wait(overview: Overview) -> str:
         is_checking = any(view.is_checking for view in find_studies(overview, name))
@@ -169,7 +180,7 @@ def _require_fit(views: list[StudyView]) -> None:
     for view in views:
         if view.check and (error := view.check.error):
             raise DataError(
-                f"{view.name} does not fit this site ({error.topic}). {error.sentence} Mend this and approve the "
+                f"{view.name} does not fit this site ({error.topic}). {error.sentence} Fix this and approve the "
                 f"study, or run: flobc study decline {view.series or view.name}"
             )
         if view.check and view.waits_for == "steward":
@@ -184,8 +195,9 @@ def _require_fit(views: list[StudyView]) -> None:
 def approve(name: str, digest: str | None, location: SiteLocation, console: Console) -> None:
     """Approve the study NAME, with exactly this code and these settings. The site consents if its data fits."""
     with location.open() as client:
+        _await_proposal(client, name)
         for view in find_studies(read_running(client), name):
-            if digest is None and view.waits_for and view.check and view.check.findings:  # it may be mended by now
+            if digest is None and view.waits_for and view.check and view.check.findings:  # it may be fixed by now
                 ask_site(client, CheckAgain(view.digest))
         overview = _await_checks(client, name, console)
         views = find_studies(overview, name)
@@ -231,7 +243,7 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
     This also revokes the approval of the study's code, even after the study has ended.
     """
     with location.open() as client:
-        overview = read_overview(client)
+        overview = _await_proposal(client, name)
         views = find_studies(overview, name)
         is_reviewed = any(view.is_reviewed for view in views)
         if not is_reviewed:  # otherwise there is at least the approval of its code to revoke

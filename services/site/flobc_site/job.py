@@ -54,7 +54,7 @@ logger = logging.getLogger("flobc.job")
 
 
 class _MisfitError(Exception):
-    """The check cannot go on."""
+    """The check cannot continue."""
 
 
 class Job:
@@ -78,14 +78,16 @@ class Job:
 
     def hash_data(self) -> str:
         """Return the digest of the data set's files. They are read only if one seems changed. **Raises** OSError."""
-        root = self._data / TRAIN / self._proposal.dataset
-        files = sorted(_list_files(root))
+        parts = (TRAIN, VALIDATION) if self.plan.has_validation else (TRAIN,)
+        files = sorted(path for part in parts for path in _list_files(self._data / part / self._proposal.dataset))
         stamps = [(path, found.st_size, found.st_ctime_ns) for path in files for found in [path.stat()]]
         if stamps != self._digest[0]:
             whole = hashlib.sha256()
             for path in files:
                 with path.open("rb") as file:
-                    whole.update(bytes(path.relative_to(root)) + b"\0" + hashlib.file_digest(file, "sha256").digest())
+                    whole.update(
+                        bytes(path.relative_to(self._data)) + b"\0" + hashlib.file_digest(file, "sha256").digest()
+                    )
             self._digest = (stamps, whole.hexdigest())
         return self._digest[1]
 
@@ -180,7 +182,7 @@ class Job:
             counted = Check(patients=trained, trained=trained)
         else:
             raise DataError("The task keeps its examples to itself, so a site can only train with it.")
-        if self.plan.has_validation or figures is None:
+        if self.plan.trains and (self.plan.has_validation or figures is None):
             return counted.model_copy(update={"validated": self._count_validated(first)})
         return counted
 

@@ -15,8 +15,8 @@ from flobc.site.directory import SiteDirectory
 from flobc.site.job_folder import JobFolder, JobPlan
 from flobc.studies.board import Board
 from flobc.studies.checks import Check, build_failure
-from flobc.studies.consent import Site, SiteState, choose_rows, list_to_check
-from flobc.studies.disclosure import Rows, judge_check
+from flobc.studies.consent import Site, SiteState, find_exposure, list_to_check
+from flobc.studies.disclosure import Exposure, judge_check
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proposals import ProposedStudy
 
@@ -42,15 +42,15 @@ class _Job:
     found: Check | None = None
 
 
-def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, rows: Rows) -> JobPlan:
+def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, exposure: Exposure) -> JobPlan:
     """Return what the site tells a study's job or supervisor."""
     dataset = policy.datasets[study.proposal.dataset]
     trains = study.version.get_card(state.key).name in study.proposal.trainers
     return JobPlan(
         trains=trains,
-        is_external=rows.is_external,
+        is_external=exposure.is_external,
         min_patients=dataset.min_patients,
-        has_validation=trains and dataset.validation is not None,
+        has_validation=dataset.validation is not None,
         environment=policy.environment,
     )
 
@@ -125,7 +125,7 @@ class StudyJobs:
 
     def _find_job(self, policy: SitePolicy, state: SiteState, board: Board, study: ProposedStudy) -> _Job:
         """Return a study's job. It begins again if the policy now asks for another one."""
-        plan = plan_job(policy, state, study, choose_rows(state, board, study))
+        plan = plan_job(policy, state, study, find_exposure(state, board, study))
         name = study.proposal.dataset
         data = {f"train/{name}": policy.datasets[name].path}
         if plan.has_validation:

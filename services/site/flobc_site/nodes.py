@@ -177,7 +177,7 @@ class StudyNodes:
         name = proposed.proposal.name
         run.progress = run.folder.read_progress()
         run.failure = run.progress.failure or run.failure
-        if run.progress.has_other_data:  # no crash, because the study goes on once the steward has decided
+        if run.progress.has_other_data:  # no crash, because the study continues once the steward has decided
             run.missed_data = run.folder.read_plan().data
             run.starts = 0
         elif run.progress.height is not None:
@@ -204,7 +204,7 @@ class StudyNodes:
             is_keeping = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
             if is_keeping and not run.folder.take_updates(self._directory.root / get_updates_path(proposed.proposal)):
                 run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()
-            report = build_report(proposed, dataset, model, measured, item.rows, is_exact=item.is_exact)
+            report = build_report(proposed, dataset, model, measured, item.exposure, is_exact=item.is_exact)
             return finish(state, report, self._count_published(run), now_s)
         if not is_started and run.starts >= MAX_STARTS:
             logger.error("the nodes of the study %s keep failing. %s", name, run.failure or "")
@@ -237,7 +237,7 @@ class StudyNodes:
         if dataset is None or (dataset.epsilon is not None and not run.study.genesis.params.privacy.noise):
             return None
         data = {f"train/{name}": dataset.path}
-        if run.consent.validator is None:
+        if run.consent.validator is None and dataset.validation is None:  # the digest covers both
             return data
         return None if dataset.validation_path is None else data | {f"validation/{name}": dataset.validation_path}
 
@@ -254,7 +254,7 @@ class StudyNodes:
         address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)
         port = None if address is None else int(address.rpartition(":")[2])
         run.folder.write_input(run.study, state.federation, self._keys, self._kafka, policy.environment, item.data)
-        plan = plan_job(policy, state, proposed, item.rows)
+        plan = plan_job(policy, state, proposed, item.exposure)
         write_job_input(run.folder.input, proposed.proposal, plan, self._directory.list_models())
         name = proposed.proposal.name
         self._runner.start(

@@ -58,7 +58,7 @@ from flobc.site.requests import (
     describe_author,
 )
 from flobc.studies.board import Board, apply_record, build_board, build_start, conclude_proposal
-from flobc.studies.checks import Measurement
+from flobc.studies.checks import SiteMeasurement
 from flobc.studies.consent import (
     Participation,
     Site,
@@ -240,8 +240,10 @@ class SiteService:
             elif check is not None and item.dataset not in self._unusable:
                 study = self._load_proposal(item.study)
                 dataset = site.policy.datasets[item.dataset]
-                measured = Measurement(figures=check.figures)
-                report = build_report(study, dataset, study.proposal.start_digest, measured, item.rows, is_exact=True)
+                measured = SiteMeasurement(figures=check.figures)
+                report = build_report(
+                    study, dataset, study.proposal.start_digest, measured, item.exposure, is_exact=True
+                )
                 self._store(finish(self._state, report, 0, now_s))
 
     def _has_other_data(self, site: Site, item: Participation) -> bool:
@@ -308,8 +310,8 @@ class SiteService:
         else:
             state = approve(site, self._state, board, study, now_s)
         if state != self._state:
-            may_be_mended = has_other_data or (check is not None and check.doubts)
-            self._jobs.forget(study, inf if may_be_mended else now_s - FRESH_S)
+            may_be_fixed = has_other_data or (check is not None and check.doubts)
+            self._jobs.forget(study, inf if may_be_fixed else now_s - FRESH_S)
             self._store(state)
 
     def _propose(self, proposal: Proposal, site: Site, board: Board, now_s: int) -> bool:

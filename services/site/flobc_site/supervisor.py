@@ -49,7 +49,7 @@ from flobc.site.directory import MODEL
 from flobc.site.job_folder import MODELS
 from flobc.site.study_folder import KEPT_UPDATES, MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
 from flobc.studies.chain_study import build_annotations
-from flobc.studies.checks import MAX_SENTENCE, Measurement
+from flobc.studies.checks import MAX_SENTENCE, SiteMeasurement
 from flobc.studies.documents import decode_document
 from flobc.studies.proof import StudyProof, read_proof
 from flobc.studies.recomputing import is_recomputed
@@ -268,14 +268,14 @@ class Supervisor:
                 logger.error("the updates cannot be kept", exc_info=error)
         return len(report.recomputed)
 
-    def _measure(self, model: Vector) -> Measurement:
+    def _measure(self, model: Vector) -> SiteMeasurement:
         """Return the site's figures. A failure leaves a gap in the results, but does not cost the site its model."""
         has_changed_data = len(list((self._work / _USED_DATA).glob("[!.]*"))) > 1
         try:
-            return Measurement(figures=self._job.measure(model), has_changed_data=has_changed_data)
+            return SiteMeasurement(figures=self._job.measure(model), has_changed_data=has_changed_data)
         except Exception as error:  # the task's own metrics run here
             logger.error("the model cannot be measured", exc_info=error)
-            return Measurement(failure=describe_failure(error), has_changed_data=has_changed_data)
+            return SiteMeasurement(failure=describe_failure(error), has_changed_data=has_changed_data)
 
     def _report(self, **changes: object) -> None:
         progress = self._progress.model_copy(update=changes)

@@ -331,3 +331,11 @@ def test_a_dry_run_shows_the_schema_and_the_sites_counts_and_publishes_nothing(f
     assert not sites.read_board()
     assert "--epochs has no effect" in flobc(f"study propose overview --rounds 0 --epochs 2 {TERMS}", code=2)
     assert "--label" in flobc(f"study propose overview --rounds 0 {TERMS}", code=2)
+
+
+@pytest.mark.parametrize("count", [3, 4])
+def test_a_founder_is_told_if_one_lost_key_would_freeze_the_members(flobc, count):
+    for name in NAMES[:count]:
+        flobc(f"site init {name}")
+    cards = " ".join(f"{name}/{name}.card" for name in NAMES[:count])
+    assert ("lost or stolen" in flobc(f"federation new trial {cards} --kafka localhost:9092")) == (count == 3)

@@ -23,13 +23,15 @@ from flobc.site.audit_log import AUDIT_LOG, read_entries
 from flobc.site.doctor_checks import examine_site
 from flobc.site.earlier_model import load_origin
 from flobc.site.proposal_disclosure import Sample
-from flobc.site.proposing import Terms, build_proposal
+from flobc.site.proposing import Terms, build_proposal, build_series
 from flobc.site.requests import Approve, StartNow
 from flobc.site.steward_pages import StewardPages
 from flobc.site.study_export import verify_export
+from flobc.site.study_folder import MEASUREMENT, RESULT, StudyFolder
+from flobc.studies.checks import SiteMeasurement
 from flobc_site.jobs import FRESH_S
 from tests.support.memory_sites import STANDING, memory_sites
-from tests.support.studies import NAMES, PASSED
+from tests.support.studies import FIGURES, NAMES, PASSED
 
 SIZES = dict(zip(NAMES, (120, 500, 200, 90), strict=True))
 EXAMPLE = (Path(__file__).parents[3] / "examples" / "numpy_task.py").read_text()
@@ -57,9 +59,9 @@ def give_tables(sites):
     return sites
 
 
-def propose(sites, /, name="relapse", origin=None, *, is_training=False, **changes):
+def propose(sites, /, name="relapse", origin=None, *, task=TASK, is_training=False, **changes):
     terms = Terms(name, "Count", "patients", sites.now_s + 10 * FRESH_S, is_training=is_training)
-    proposal = build_proposal(sites.federation.newest, terms, TASK, {}, Sample(sites["north"].runner.table), origin)
+    proposal = build_proposal(sites.federation.newest, terms, task, {}, Sample(sites["north"].runner.table), origin)
     assert sites["north"].ask(replace(proposal, **changes)) == ""
     return sites["north"].get_view(name).digest
 
@@ -347,3 +349,40 @@ def test_two_descriptions_cannot_be_subtracted_without_a_steward(sites, change):
     else:
         assert south.get_view("again").waits_for == "steward"
         assert "Compared with relapse" in south.get_view("again").check.findings[0].sentence
+
+
+def test_eligibility_criteria_reach_the_report_and_a_small_difference_in_one_cell_warns(sites):
+    """STUDY-17, RESULTS-1. The criterion leaves out many patients, of whom one has another diagnosis."""
+    south = sites["south"]
+    rows = list(csv.DictReader(south.runner.table.read_text().splitlines()))
+    propose(sites)
+    digest = propose(sites, "low", task=replace(TASK, where=("level<95",)), sites=("south",))
+    assert "Compared with relapse" in south.get_view("low").check.findings[0].sentence
+    south.ask(Approve(digest))
+    (result,) = verify_export(export(sites, "low")).results.sites
+    assert result.figures.flow.ineligible == sum(float(row["level"]) >= 95 for row in rows) > 20
+
+
+def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path, monkeypatch):
+    """STUDY-21. Nothing trains here: each site states figures that it has measured before."""
+    measured = {site.name: site.figures for site in verify_export(finished.folder / "external").results.sites}
+    monkeypatch.setattr(StudyFolder, "take_result", lambda *_: bytes(32))
+    with memory_sites(tmp_path, STANDING) as sites:
+        terms = Terms("cv", "Validate", "patients", sites.now_s + 1000)
+        for proposal in build_series(
+            sites.federation.newest, terms, TASK, {}, Sample(finished["north"].runner.table), None
+        ):
+            sites["north"].submit(proposal)
+        for held_out in NAMES:
+            sites.settle()
+            for name, site in sites.items():
+                work = site.directory.studies / f"cv-{held_out}" / "work"
+                result = SiteMeasurement(figures=measured[name] if name == held_out else FIGURES)
+                (work / MEASUREMENT).write_text(result.model_dump_json())
+                (work / RESULT).touch()
+        sites.settle()
+        folder = export(sites, "cv")
+    results = verify_export(folder).results
+    assert {site.name: site.figures.performance.patients for site in results.sites if site.is_external} == SIZES
+    replace_text(folder / "studies/cv-west/reports/west.json", '"patients": 90', '"patients": 91')
+    assert main(["verify", str(folder)]) == 3

@@ -8,9 +8,9 @@ import pytest
 from flobc.protocol.encoding import encode
 from flobc.results.figures import Cell, Characteristic
 from flobc.studies.board import apply_record
-from flobc.studies.checks import Check, Finding, Measurement
-from flobc.studies.consent import approve, choose_rows, compute_spent, decline, find_pause, finish, list_to_check
-from flobc.studies.disclosure import Cohort, Rows, build_report, judge_check, may_validate
+from flobc.studies.checks import Check, Finding, SiteMeasurement
+from flobc.studies.consent import approve, compute_spent, decline, find_exposure, find_pause, finish, list_to_check
+from flobc.studies.disclosure import CohortSummary, Exposure, build_report, judge_check, may_validate
 from flobc.studies.records import Consent, EarlierModel, Status, Stop, decode_body
 from flobc.studies.reports import IgnoredReport
 from tests.support.studies import (
@@ -41,7 +41,7 @@ def propose_with(sites, check, proposal, approving=()):
 
 
 def report(study, model=MODEL):
-    return build_report(study.proposed, DATASET, model, Measurement(figures=FIGURES), Rows(), is_exact=True)
+    return build_report(study.proposed, DATASET, model, SiteMeasurement(figures=FIGURES), Exposure(), is_exact=True)
 
 
 def train(sites, proposal, approving=(), model=MODEL):
@@ -125,7 +125,7 @@ def test_no_loss_is_of_too_few_patients(validated, validates):
 def test_too_few_patients_and_too_small_a_difference(trained, earlier, levels):
     """STUDY-17."""
     check = judge_check(
-        Check(patients=100, trained=trained, validated=5), DATASET, {"old": Cohort(earlier)}, trains=True
+        Check(patients=100, trained=trained, validated=5), DATASET, {"old": CohortSummary(earlier)}, trains=True
     )
     assert [item.level for item in check.findings] == levels
 
@@ -137,7 +137,9 @@ def test_a_budget_rules_out_exact_figures():
     study = sites.propose(build_proposal(noise=5_000_000, held_out=("west",)))
     assert (list(study.statuses), sites.states["south"].find(study.proposed.id).is_exact) == (["west"], False)
     for dataset, is_exact in ((sites.sites["south"].policy.datasets["patients"], True), (DATASET, False)):
-        built = build_report(study.proposed, dataset, MODEL, Measurement(figures=FIGURES), Rows(), is_exact=is_exact)
+        built = build_report(
+            study.proposed, dataset, MODEL, SiteMeasurement(figures=FIGURES), Exposure(), is_exact=is_exact
+        )
         assert (built.gap, built.figures) == ("privacy", "")
 
 
@@ -179,7 +181,7 @@ def test_a_held_out_site_has_no_node_in_the_chain():
     sites.propose(build_proposal(held_out=("west",)))
     started = sites.conclude().started
     assert (len(started.consents), len(started.genesis.trainers), len(started.genesis.validators)) == (4, 3, 3)
-    assert [name for name in NAMES if sites.states[name].find(started.proposed.id).rows.is_external] == ["west"]
+    assert [name for name in NAMES if sites.states[name].find(started.proposed.id).exposure.is_external] == ["west"]
 
 
 def test_the_studies_of_a_series_take_turns():
@@ -199,11 +201,15 @@ def test_a_site_knows_which_of_its_rows_a_model_has_seen():
     train(sites, build_proposal(sites=NAMES[:3]))
     external = sites.propose(start_from(build_description("external")))
     assert len(external.consents) == 4
-    assert choose_rows(sites.states["west"], sites.board, external.proposed, PASSED.data) == Rows(is_external=True)
+    assert find_exposure(sites.states["west"], sites.board, external.proposed, PASSED.data) == Exposure(
+        is_external=True
+    )
     train(sites, start_from(build_proposal("update", sites=NAMES[1:])), model=bytes(32))
     for seed, data, may_have_trained in ((0, PASSED.data, False), (1, PASSED.data, True), (0, "0dd", True)):
         study = sites.propose(start_from(build_description(f"v{seed}{data}", seed=seed), "update", bytes(32)))
-        assert choose_rows(sites.states["east"], sites.board, study.proposed, data) == Rows(False, may_have_trained)
+        assert find_exposure(sites.states["east"], sites.board, study.proposed, data) == Exposure(
+            False, may_have_trained
+        )
 
 
 def test_chosen_weights_cannot_pass_for_a_model_of_the_federation():
@@ -268,7 +274,7 @@ def test_invalid_figures_for_a_lower_threshold():
     raised = DATASET.model_copy(update={"min_patients": 10})
     study = Sites().propose(build_proposal()).proposed
     assert judge_check(PASSED, raised, {}, trains=True).error
-    assert not build_report(study, raised, MODEL, Measurement(figures=FIGURES), Rows(), is_exact=True).figures
+    assert not build_report(study, raised, MODEL, SiteMeasurement(figures=FIGURES), Exposure(), is_exact=True).figures
 
 
 def test_two_studies_that_arrive_together_are_compared():
