@@ -10,9 +10,9 @@ import numpy as np
 from scipy import special
 
 from flobc.results.estimators import compute_auc
-from flobc.results.findings import build_pooled_line
 from flobc.results.performance import resample, summarise_resamples
 from flobc.results.pooling import LOGIT, compute_interval, fit_random_effects
+from flobc.results.summary import build_pooled_line
 from flobc.text.formatting import build_table
 from tests.support.simulated_patients import KINDS, SITES, draw_performance
 

@@ -56,9 +56,9 @@ from flobc.host.process_memory import keep_freed_memory, release_freed_memory
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
-from flobc.report.results_page import PAGE, summarise_results
+from flobc.report.results_page import PAGE, summarise_results, write_page
 from flobc.results.measuring import is_cheap_alone
-from flobc.simulation.results_of_run import measure_run, remove_results, save_results
+from flobc.simulation.results_of_run import measure_run, remove_results
 from flobc.simulation.run_result import Row, RunResult
 from flobc.simulation.runner import run_chain
 from flobc.task_api.task import Task
@@ -109,7 +109,7 @@ def execute(
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
-        closing = write_page(result, root, compare_alone) if result.site_tests else []
+        closing = report_results(result, root, compare_alone) if result.site_tests else []
         print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
         for sentence in closing:
             console.say(sentence)
@@ -141,7 +141,7 @@ def train_alone(result: RunResult, console: Console) -> list[Row]:
     return result.sites_alone
 
 
-def write_page(result: RunResult, root: Path, compare_alone: bool) -> list[str]:
+def report_results(result: RunResult, root: Path, compare_alone: bool) -> list[str]:
     """Write the results page of a run with sites. Return its result and its path, or why there is none."""
     remove_results(root)
     try:
@@ -150,7 +150,7 @@ def write_page(result: RunResult, root: Path, compare_alone: bool) -> list[str]:
         results = measure_run(result, root.name, with_alone=with_alone)
     except (DataError, MissingExtraError, NotFoundError, UsageError) as error:  # the run itself has succeeded
         return [f"The run has no results page. {error}"]
-    save_results(results, root)
+    write_page(results, root)
     model = dict(results.provenance)["model"]
     return [*(text for _, text in summarise_results(results)), f"Results of the model of {model}: {root / PAGE}"]
 

@@ -12,13 +12,13 @@ from importlib.resources import files
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
-from flobc.results.methods import describe_task, describe_training
 from flobc.results.results import Results, SiteResult
 
 if TYPE_CHECKING:
-    from flobc.results.findings import Findings
+    from flobc.results.summary import PerformanceSummary
 
 __all__ = [
     "FILES",
@@ -27,10 +27,9 @@ __all__ = [
     "Results",
     "SiteResult",
     "check_results",
-    "describe_task",
-    "describe_training",
     "render_results",
     "summarise_results",
+    "write_page",
 ]
 
 PAGE = "results.html"
@@ -51,39 +50,45 @@ def render_results(results: Results) -> dict[str, bytes]:
     require_extras("results")
     import jinja2  # noqa: PLC0415 - see the module's docstring
 
-    from flobc.results.findings import CHANCE, Findings, show_interval  # noqa: PLC0415
+    from flobc.results.summary import CHANCE, PerformanceSummary, show_interval  # noqa: PLC0415
     from flobc.results.tables import build_tables, capitalise  # noqa: PLC0415
 
-    findings = Findings(results)
-    tables = build_tables(findings)
+    summary = PerformanceSummary(results)
+    tables = build_tables(summary)
     environment = jinja2.Environment(autoescape=True, undefined=jinja2.StrictUndefined, trim_blocks=True)
     environment.filters |= {"interval": show_interval, "capitalise": capitalise}
     page = environment.from_string(files("flobc.report").joinpath("results.html.jinja").read_text("utf-8")).render(
         results=results,
-        findings=findings,
+        summary=summary,
         tables=tables,
-        has_chance=findings.main in CHANCE,
-        **(_draw(findings) if findings.measured else {}),
+        has_chance=summary.main in CHANCE,
+        **(_draw(summary) if summary.measured else {}),
     )
     sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
     return {PAGE: page.encode(errors="replace"), **sheets}
 
 
-def _draw(findings: Findings) -> dict[str, object]:
+def write_page(results: Results, folder: Path) -> None:
+    """Write the page and its tables. **Raises** MissingExtraError, OSError."""
+    for name, content in render_results(results).items():
+        write_atomically(folder / name, [content], flush=False)
+
+
+def _draw(summary: PerformanceSummary) -> dict[str, object]:
     from flobc.report import results_plots  # noqa: PLC0415 - a page without plots need not wait for matplotlib
 
-    plots = {name: base64.b64encode(plot).decode() for name, plot in results_plots.draw_plots(findings).items()}
+    plots = {name: base64.b64encode(plot).decode() for name, plot in results_plots.draw_plots(summary).items()}
     return {"plots": plots, "library": results_plots.LIBRARY, "most_panels": results_plots.MOST_PANELS}
 
 
 def summarise_results(results: Results) -> list[tuple[str, str]]:
     """Return the page's first sentences for a terminal, under different titles. **Raises** MissingExtraError."""
     require_extras("results")
-    from flobc.results.findings import Findings  # noqa: PLC0415 - see the module's docstring
+    from flobc.results.summary import PerformanceSummary  # noqa: PLC0415 - see the module's docstring
 
-    findings = Findings(results)
-    lines = list(zip(("result", "external"), findings.list_headlines(), strict=False))
-    cautions = " ".join(findings.list_cautions())
+    summary = PerformanceSummary(results)
+    lines = list(zip(("result", "external"), summary.list_headlines(), strict=False))
+    cautions = " ".join(summary.list_cautions())
     return [*lines, ("caution", cautions)] if cautions else lines
 
 

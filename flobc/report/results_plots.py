@@ -18,8 +18,8 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from flobc.results.figures import LARGEST
-from flobc.results.findings import CHANCE, Findings, Line, Stratum, show_interval
 from flobc.results.pooling import Interval
+from flobc.results.summary import CHANCE, Line, PerformanceSummary, Stratum, show_interval
 from flobc.results.tables import capitalise, count_measured, list_points
 
 LIBRARY = f"matplotlib {mpl.__version__}"
@@ -52,13 +52,13 @@ _AXES = {
 }
 
 
-def draw_plots(findings: Findings) -> dict[str, bytes]:
+def draw_plots(summary: PerformanceSummary) -> dict[str, bytes]:
     """Return the plots that the figures allow, by name. Some site must have measured the model."""
-    lines = [line for stratum in findings.strata for line in stratum.sites if list_points(line)]
+    lines = [line for stratum in summary.strata for line in stratum.sites if list_points(line)]
     with _styled():
-        plots = {"forest": _encode(_draw_forest(findings))}
+        plots = {"forest": _encode(_draw_forest(summary))}
         if lines:
-            plots["calibration"] = _encode(_draw_calibration(findings, lines[:MOST_PANELS]))
+            plots["calibration"] = _encode(_draw_calibration(summary, lines[:MOST_PANELS]))
     return plots
 
 
@@ -94,10 +94,10 @@ def _find_limits(values: Sequence[float]) -> tuple[float, float]:
 class _Forest:
     """Draws rows from the top down."""
 
-    def __init__(self, findings: Findings, axes: Axes) -> None:
-        self._findings = findings
+    def __init__(self, summary: PerformanceSummary, axes: Axes) -> None:
+        self._findings = summary
         self._axes = axes
-        self._largest = max(each.patients for each in findings.measured)
+        self._largest = max(each.patients for each in summary.measured)
         self.row = 0.0
         self.shown: list[float] = []
 
@@ -137,17 +137,17 @@ class _Forest:
         self._axes.plot(found.value, row, "s", color=_BLUE, markersize=size, mfc=_BLUE if is_counted else "white")
 
 
-def _draw_forest(findings: Findings) -> Figure:
+def _draw_forest(summary: PerformanceSummary) -> Figure:
     figure = Figure()
     axes = figure.add_axes((0, 0, 1, 1), yticks=[])
-    title = _shorten(capitalise(findings.get_title(findings.main)))
-    forest = _Forest(findings, axes)
+    title = _shorten(capitalise(summary.get_title(summary.main)))
+    forest = _Forest(summary, axes)
     forest.write(0, "Site", weight="bold")
-    forest.write_figures(list(count_measured(findings, Line("", ()))), f"{title} (95 % CI)", "bold")
-    for stratum in findings.strata:
+    forest.write_figures(list(count_measured(summary, Line("", ()))), f"{title} (95 % CI)", "bold")
+    for stratum in summary.strata:
         forest.add_stratum(stratum)
     bottom = forest.row + 0.8
-    if (chance := CHANCE.get(findings.main)) is not None:
+    if (chance := CHANCE.get(summary.main)) is not None:
         axes.plot([chance, chance], [0.6, bottom], "--", color=_GREY, linewidth=0.7)
         forest.shown.append(chance)
     height = _ROW * (bottom + 0.6) + _AXIS
@@ -159,14 +159,14 @@ def _draw_forest(findings: Findings) -> Figure:
     return figure
 
 
-def _draw_calibration(findings: Findings, lines: Sequence[Line]) -> Figure:
+def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> Figure:
     columns = 2 if len(lines) == 4 else min(3, len(lines))
     rows = math.ceil(len(lines) / columns)
     figure = Figure((_WIDTH, rows * _PANEL))
     points = [list_points(line) for line in lines]
     values = [value for site in points for _, predicted, seen in site for value in (predicted, *_get_ends(seen))]
-    limits = _find_limits(values if findings.kind == "number" else [0, *values])
-    across, upwards = _AXES.get(findings.kind, ("Mean prediction", "Mean outcome"))
+    limits = _find_limits(values if summary.kind == "number" else [0, *values])
+    across, upwards = _AXES.get(summary.kind, ("Mean prediction", "Mean outcome"))
     for place, (line, site) in enumerate(zip(lines, points, strict=True)):
         row, column = divmod(place, columns)
         left = (_WIDTH - columns * _PANEL) / 2 + (column + 0.26) * _PANEL

@@ -1,4 +1,4 @@
-"""Write the methods of a study from the facts of its chain."""
+"""Write the methods of a study from the facts of its chain and its schema."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from flobc.analysis.site_table import has_body, read_site_table
 from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
+from flobc.data.table_encoding import TableEncoding
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.protocol.blocks import Block, Reason
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
 from flobc.task_api.train_settings import decode_budget, decode_train_settings
@@ -23,6 +25,27 @@ _MODELS = {
     "cnn": "a convolutional network",
     "resnet18": "a ResNet-18",
 }
+_SCORINGS = {
+    "joint": "Validators judged the updates together, by how far training on their own validation rows continued them.",
+    "alone": "Validators judged each update separately on their own validation rows.",
+    "none": "Validators checked only that the updates were well formed.",
+}
+_RULES = {
+    "weighted_mean": "a weighted mean",
+    "median": "the coordinate-wise median",
+    "trimmed_mean": "a coordinate-wise trimmed mean",
+    "geometric_median": "the geometric median",
+    "krum": "Krum",
+    "multi_krum": "Multi-Krum",
+}
+_SERVER_OPTIMIZERS = {
+    "none": "directly",
+    "momentum": "with server momentum (FedAvgM)",
+    "nesterov": "with Nesterov momentum",
+    "adam": "with FedAdam",
+    "yogi": "with FedYogi",
+}
+_OPTIMIZERS = {"sgd": "stochastic gradient descent", "adam": "Adam", "adamw": "AdamW"}
 _OPTIONS = {
     "group_by": "Rows with the same {} counted as one patient.",
     "class_weight": "Classes were weighted in the loss ({}), which shifts the predicted risks.",
@@ -47,25 +70,56 @@ def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...
     sentences.append(f"Patients were included if they had a known outcome{criteria}.")
     if has_model:
         sentences.append(f"The model was {_MODELS.get(task.model, f'the pretrained {task.model}')} with {weights}.")
+        if task.model in ("", "mlp"):
+            sentences += _describe_layers(genesis)
     if task.drop:
         sentences.append(f"These columns were not used: {', '.join(task.drop)}.")
     return (*sentences, *(text.format(getattr(task, name)) for name, text in _OPTIONS.items() if getattr(task, name)))
 
 
+def _describe_layers(genesis: Genesis) -> list[str]:
+    shapes = [each.shape for each in genesis.model.tensors if each.kind == "train" and len(each.shape) > 1]
+    # The default model of images has convolutions, which a list of widths does not describe.
+    if len(shapes) < 2 or any(len(shape) != 2 for shape in shapes):
+        return []
+    hidden = " and ".join(str(shape[0]) for shape in shapes[:-1])
+    return [
+        f"It had {show_count(shapes[0][1], 'input')}, {show_count(len(shapes) - 1, 'hidden layer')} of {hidden} "
+        f"units (ReLU), and {show_count(shapes[-1][0], 'output')}."
+    ]
+
+
+def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str]:
+    """Return how a table's columns became the model's inputs. ``scaling`` says where the schema's means are from."""
+    columns = schema.columns if schema else ()
+    sentences = []
+    if numbers := [column for column in columns if column.kind in ("number", "date")]:
+        marked = sum(bool(column.gaps) for column in numbers)
+        indicator = f"and marked by an indicator in {marked} of {show_count(len(numbers), 'numeric column')}"
+        sentences += [
+            "Numbers were standardised, and cut at ten standard deviations.",
+            *filter(None, [scaling]),
+            f"A missing number was replaced by the mean, {indicator if marked else 'without an indicator'}.",
+        ]
+    if any(column.kind == "date" for column in columns):
+        sentences.append("A date counted as a number, and also gave the sine and cosine of its time of year.")
+    if any(column.kind == "category" for column in columns):
+        sentences.append("A category had an indicator for each value in the schema; other values had none.")
+    return sentences
+
+
 def describe_training(
     reader: ChainReader, sites: Sequence[SiteNodes], height: int
 ) -> tuple[tuple[str, ...], dict[str, tuple[str, ...]]]:
-    """Return the methods for the model of ``height``, beginning with :func:`describe_task`, and each site's remarks.
+    """Return how the model of ``height`` was trained, and each site's remarks.
 
     **Raises** VerificationError if a block is not certified.
     """
     blocks = read_bodies(reader)
     model = f"the model of round {height}" if height else "the model from before the first round"
     sentences = [
-        *describe_task(reader.genesis),
-        *_describe_split(reader.genesis),
         f"The model was trained by federated learning with FLoBC, in {show_count(reader.height, 'round')}.",
-        *_describe_rules(reader),
+        *describe_last_settings(reader),
         f"The results are those of {model}, which was chosen by the loss on the validation rows.",
     ]
     if few := sum(any(item.reason is Reason.TOO_FEW for item in block.body.decisions) for block in blocks):
@@ -91,18 +145,35 @@ def read_bodies(reader: ChainReader) -> list[Block]:
     ]
 
 
-def _describe_split(genesis: Genesis) -> list[str]:
+def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
+    """Return how the data was divided into training, validation and test sets."""
     kind, _, rest = genesis.task.partition(":")
     if kind != PREFIX:
         return ["The task divided the examples into training, validation and test sets."]
-    column = parse_data_name(rest).split_by
-    # The genesis has neither the schema nor the names of the files, and both can prescribe the parts.
-    how = f"in the order of {column}" if column else "at random within each class, unless schema or files set the parts"
-    return [f"Rows were divided for training, validation and test {how}."]
+    task = parse_data_name(rest)
+    how = "at random within each class" if schema and schema.label.classes else "at random, stratified by outcome,"
+    if column := task.split_by or (schema and schema.split_by):
+        how = f"in the order of “{column}”, oldest first,"
+    unit = "Patients" if task.group_by or (schema and schema.group_by) else "Rows"
+    # No signed record has the names of a site's files.
+    return [
+        f"{unit} were divided {how} into training (60 %), validation (20 %) and test sets (20 %).",
+        "Any validation or test set that came in its own files was kept.",
+    ]
 
 
-def _describe_rules(reader: ChainReader) -> list[str]:
-    configuration = reader.light_client.get_configuration(reader.height)
+def describe_last_settings(reader: ChainReader) -> list[str]:
+    """Return :func:`describe_settings` for a chain's last round, and whether it began with others."""
+    last = reader.light_client.get_configuration(reader.height)
+    is_changed = (last.params, last.training) != (reader.genesis.params, reader.genesis.training)
+    return [
+        *describe_settings(last),
+        *["These are the settings of the last round; earlier ones differed."] * is_changed,
+    ]
+
+
+def describe_settings(configuration: Configuration | Genesis) -> list[str]:
+    """Return the training settings and the privacy terms."""
     params = configuration.params
     training = decode_train_settings(configuration.training)
     length = show_count(training.steps, "step") if training.steps else show_count(training.epochs or 1, "epoch")
@@ -115,13 +186,14 @@ def _describe_rules(reader: ChainReader) -> list[str]:
             f"Training had differential privacy (delta {params.privacy.delta / PICO:g}{epsilon}), which does not "
             "cover the figures on this page."
         )
-    is_changed = (params, configuration.training) != (reader.genesis.params, reader.genesis.training)
+    rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
+    step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
     return [
-        f"In a round, each site trained for {length} (optimiser {training.optimizer}, learning rate "
+        f"In a round, each site trained for {length} ({_OPTIMIZERS[training.optimizer]}, learning rate "
         f"{training.learning_rate:g}, {training.schedule} schedule{batches}).",
-        f"Updates were scored (scoring: {params.scoring.mode}) and combined (rule: {params.aggregation.rule}; server "
-        f"optimiser: {params.optimizer.name}), and a quorum of validators certified each round.",
-        *["These are the settings of the last round; earlier ones differed."] * is_changed,
+        _SCORINGS[params.scoring.mode],
+        f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
+        "each round.",
         privacy,
     ]
 

@@ -121,6 +121,7 @@ def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEff
     """Return the meta-analysis, or None unless there are several estimates and each has an interval.
 
     **Source**: REML with the interval of Hartung and Knapp, as Debray et al. 2017 advise for prediction models;
+    Knapp and Hartung 2003 for its truncation (``test="adhoc"`` in metafor);
     Higgins et al. 2009 for the prediction interval.
     """
     converted = list(filter(None, map(scale.convert, estimates)))
@@ -140,16 +141,16 @@ def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEff
 
     between = _minimise(compute_deviance, np.ptp(values) ** 2)
     weights, mean, squares = weigh(between)
-    variance = squares / (count - 1) / weights.sum()
+    # Sites that agree by chance must not promise more than their own errors allow.
+    variance = max(1, squares / (count - 1)) / weights.sum()
     fixed, _, cochran = weigh(0)
     within = (count - 1) * fixed.sum() / (2 * np.triu(np.outer(fixed, fixed), 1).sum())
     value = float(scale.invert(mean))
     prediction = None
     if count >= _FEWEST_FOR_PREDICTION:
-        # Sites that agree by chance must not promise more for a new site than their own errors allow.
         prediction = Interval(value, scale.surround(mean, math.sqrt(between + 1 / weights.sum()), count - 2))
     return RandomEffects(
-        Interval(value, scale.surround(mean, math.sqrt(variance), count - 1) if np.ptp(values) else None),
+        Interval(value, scale.surround(mean, math.sqrt(variance), count - 1)),
         prediction,
         math.sqrt(between),
         float(between / (between + within)),

@@ -12,9 +12,9 @@ from datetime import date, timedelta
 from typing import Literal
 
 from flobc.results.figures import Cell, Characteristic, MetricName, Moments, SiteFigures
-from flobc.results.findings import Findings, Line, Rival, describe_gap, show_numbers
 from flobc.results.pooling import Interval, compute_interval, get_outcome_scale, get_scale
 from flobc.results.results import Results, SiteResult
+from flobc.results.summary import Line, PerformanceSummary, Rival, describe_gap, show_numbers, show_value_and_ends
 
 HIDDEN = "hidden"
 ABSENT = "n/a"
@@ -70,7 +70,7 @@ class ResultTable:
 
 
 def _spread(cell: Value, width: int) -> list[str]:
-    texts = [cell] if isinstance(cell, str) else show_numbers(cell.value, *(cell.ends or ()))
+    texts = [cell] if isinstance(cell, str) else show_value_and_ends(cell)
     return texts + [""] * (width - len(texts))
 
 
@@ -83,19 +83,19 @@ def capitalise(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
-def build_tables(findings: Findings) -> dict[str, ResultTable]:
+def build_tables(summary: PerformanceSummary) -> dict[str, ResultTable]:
     """Return the tables that have rows, by the names of their files."""
-    results = findings.results
+    results = summary.results
     tables = {"flow": _build_flow(results), "table1": _build_table_one(results.sites)}
-    if findings.measured:
+    if summary.measured:
         tables |= {
-            "performance": _build_performance(findings),
-            "heterogeneity": _build_heterogeneity(findings),
-            "calibration": _build_calibration(findings),
-            "constant": _build_comparison(findings, "minus_constant", findings.constant.removeprefix("the ")),
-            "alone": _build_comparison(findings, "minus_alone", "site alone"),
+            "performance": _build_performance(summary),
+            "heterogeneity": _build_heterogeneity(summary),
+            "calibration": _build_calibration(summary),
+            "constant": _build_comparison(summary, "minus_constant", summary.constant.removeprefix("the ")),
+            "alone": _build_comparison(summary, "minus_alone", "site alone"),
         }
-    tables["sites"] = _build_sites(findings)
+    tables["sites"] = _build_sites(summary)
     return {name: table for name, table in tables.items() if table.rows}
 
 
@@ -245,36 +245,36 @@ def _build_row(section: str, line: Line, cells: Sequence[Value | None]) -> Row:
     return Row(section, line.name, tuple(cell or ABSENT for cell in cells), "pooled" if line.is_pooled else "plain")
 
 
-def count_measured(findings: Findings, line: Line) -> dict[str, str]:
+def count_measured(summary: PerformanceSummary, line: Line) -> dict[str, str]:
     """Return a line's patients, and its events if the outcome has any, by their titles."""
     events = {"Events": HIDDEN if line.events is None else str(line.events)}
-    return {"Patients": str(line.patients), **(events if findings.kind in ("binary", "survival") else {})}
+    return {"Patients": str(line.patients), **(events if summary.kind in ("binary", "survival") else {})}
 
 
-def _build_performance(findings: Findings) -> ResultTable:
+def _build_performance(summary: PerformanceSummary) -> ResultTable:
     rows = [
-        _build_row(each.title, line, [*count_measured(findings, line).values(), *map(line.estimate, findings.metrics)])
-        for each in findings.strata
+        _build_row(each.title, line, [*count_measured(summary, line).values(), *map(line.estimate, summary.metrics)])
+        for each in summary.strata
         for line in each.lines
     ]
-    metrics = [capitalise(findings.get_title(metric)) for metric in findings.metrics]
-    return ResultTable(("Site", *count_measured(findings, Line("", ())), *metrics), tuple(rows))
+    metrics = [capitalise(summary.get_title(metric)) for metric in summary.metrics]
+    return ResultTable(("Site", *count_measured(summary, Line("", ())), *metrics), tuple(rows))
 
 
-def _build_heterogeneity(findings: Findings) -> ResultTable:
+def _build_heterogeneity(summary: PerformanceSummary) -> ResultTable:
     rows = []
-    for stratum in findings.strata:
-        for metric in findings.metrics if len(stratum.pooled.measured) > 1 else ():
-            name = capitalise(findings.get_title(metric))
+    for stratum in summary.strata:
+        for metric in summary.metrics if len(stratum.pooled.measured) > 1 else ():
+            name = capitalise(summary.get_title(metric))
             if (fit := stratum.pooled.fit_random_effects(metric)) is None:
                 rows.append(Row(stratum.title, name, ("a site has no interval for it",), "gap"))
                 continue
-            ends = fit.prediction and fit.prediction.ends
-            prediction = " to ".join(show_numbers(*ends)) if ends else ABSENT
+            prediction = show_value_and_ends(fit.prediction)[1:] if fit.prediction else [ABSENT, ABSENT]
             p_value = "< 0.001" if fit.p_value < 0.001 else f"{fit.p_value:.3f}"
             spread = (*show_numbers(fit.tau), get_scale(metric).name, f"{100 * fit.i_squared:.0f}", p_value)
-            rows.append(Row(stratum.title, name, (fit.mean, prediction, *spread)))
-    titles = ("Metric", "Random-effects mean", "Prediction interval", "τ", "Scale of τ", "I² (%)", "p of Q")
+            rows.append(Row(stratum.title, name, (fit.mean, *prediction, *spread)))
+    ends = ("Prediction interval lower", "Prediction interval upper")
+    titles = ("Metric", "Random-effects mean", *ends, "τ", "Scale of τ", "I² (%)", "p of Q")
     return ResultTable(titles, tuple(rows))
 
 
@@ -287,38 +287,38 @@ def list_points(line: Line) -> list[tuple[int, float, Interval]]:
     ]
 
 
-def _build_calibration(findings: Findings) -> ResultTable:
+def _build_calibration(summary: PerformanceSummary) -> ResultTable:
     rows = [
         Row(line.name, str(number), (str(patients), *show_numbers(predicted), observed))
-        for stratum in findings.strata
+        for stratum in summary.strata
         for line in stratum.sites
         for number, (patients, predicted, observed) in enumerate(list_points(line), 1)
     ]
     return ResultTable(("Risk group", "Patients", "Predicted", "Observed"), tuple(rows))
 
 
-def _build_comparison(findings: Findings, rival: Rival, title: str) -> ResultTable:
+def _build_comparison(summary: PerformanceSummary, rival: Rival, title: str) -> ResultTable:
     rows = []
-    for metric in findings.metrics:
-        for stratum in findings.strata:
+    for metric in summary.metrics:
+        for stratum in summary.strata:
             lines = [line.narrow(metric, rival) for line in stratum.lines]
-            section = f"{stratum.title}: {findings.get_title(metric)}"
+            section = f"{stratum.title}: {summary.get_title(metric)}"
             if any(line.measured for line in lines):
-                rows += [_build_row(section, line, _compare(findings, line, metric, rival)) for line in lines]
+                rows += [_build_row(section, line, _compare(summary, line, metric, rival)) for line in lines]
     return ResultTable(("Site", "Model", capitalise(title), "Difference", "The model is"), tuple(rows))
 
 
-def _compare(findings: Findings, line: Line, metric: MetricName, rival: Rival) -> list[Value]:
+def _compare(summary: PerformanceSummary, line: Line, metric: MetricName, rival: Rival) -> list[Value]:
     own = line.estimate(metric)
     difference = line.compare(metric, rival)
     if own is None or difference is None:
         return []
-    verdict = _VERDICTS[findings.judge(line, metric, rival)]
+    verdict = _VERDICTS[summary.judge(line, metric, rival)]
     return [*show_numbers(own.value, own.value - difference.value), difference, verdict]
 
 
-def _build_sites(findings: Findings) -> ResultTable:
-    sites = findings.results.sites
+def _build_sites(summary: PerformanceSummary) -> ResultTable:
+    sites = summary.results.sites
     has_signers = any(site.signer for site in sites)
     rows = []
     for site in sites:

@@ -9,17 +9,16 @@ from typing import Any
 
 import numpy as np
 
-from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.analysis.delivered_model import choose_height
 from flobc.data.disclosure import FEWEST_PERSONS, protect_encoding
 from flobc.data.loader import TableRows
 from flobc.data.table_encoding import read_encoding
 from flobc.errors import DataError, UsageError
 from flobc.model_export.export import read_model
-from flobc.report.results_page import FILES, TABLES, render_results
+from flobc.report.results_page import FILES
 from flobc.results.disclosure import release
 from flobc.results.measuring import SiteData, read_origin
-from flobc.results.methods import describe_training
+from flobc.results.methods import describe_inputs, describe_split, describe_task, describe_training
 from flobc.results.results import Results, SiteResult
 from flobc.simulation.run_result import RunResult
 
@@ -43,8 +42,15 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     reader = run.open_chain()
     height = choose_height(reader)
     vector = read_model(reader, height)
-    methods, remarks = describe_training(reader, run.site_nodes, height)
     encoding, table = read_origin(task)
+    exact = None if table is None else read_encoding(encoding, "The task")
+    training, remarks = describe_training(reader, run.site_nodes, height)
+    methods = (
+        *describe_task(reader.genesis),
+        *describe_inputs(exact),
+        *describe_split(reader.genesis, exact),
+        *training,
+    )
     schema, notes = _derive_schema(encoding, table)
     sites = []
     for name in names:
@@ -75,13 +81,6 @@ def _derive_schema(encoding: Mapping[str, Any], table: TableRows | None) -> tupl
     hidden = ", ".join(name for name in exact.inputs if name not in public.inputs)
     notes = [f"Table 1 lacks these columns, in which too few patients differ: {hidden}."] if hidden else []
     return json.dumps(public.to_json()).encode(), notes
-
-
-def save_results(results: Results, root: Path) -> None:
-    """Write the page and its tables into a run's directory."""
-    (root / TABLES).mkdir(exist_ok=True)
-    for name, content in render_results(results).items():
-        write_atomically(root / name, [content])
 
 
 def remove_results(root: Path) -> None:

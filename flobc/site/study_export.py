@@ -24,7 +24,7 @@ from flobc.errors import DataError, LocalProtocolError, UsageError, Verification
 from flobc.model_export.folder import CHAIN, FOLDS, REPORTS
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
-from flobc.report.results_page import PAGE, check_results, render_results
+from flobc.report.results_page import PAGE, check_results, write_page
 from flobc.results.results import Results
 from flobc.site.audit_log import describe_body
 from flobc.site.delivered_files import verify_result
@@ -72,12 +72,6 @@ def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
     delivery = read_delivery(outcome, folder / CHAIN if (folder / CHAIN).exists() else None)
     write_page(build_results(delivery), folder)
     return delivery
-
-
-def write_page(results: Results, folder: Path) -> None:
-    """Write the page and its tables. **Raises** OSError."""
-    for name, content in render_results(results).items():
-        write_atomically(folder / name, [content], flush=False)
 
 
 def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportReport:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -9,14 +10,23 @@ from pathlib import Path
 
 from flobc.analysis.delivered_model import choose_height
 from flobc.chain.readers import open_chain
+from flobc.data.table_encoding import read_encoding
+from flobc.errors import DataError
 from flobc.protocol.genesis import get_chain_id
-from flobc.report.results_page import describe_task, describe_training
 from flobc.results.figures import parse_figures
+from flobc.results.methods import (
+    describe_inputs,
+    describe_last_settings,
+    describe_settings,
+    describe_split,
+    describe_task,
+    describe_training,
+)
 from flobc.results.results import Results, SiteResult
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.documents import require
 from flobc.studies.recomputing import describe_recomputed
-from flobc.studies.records import Gap
+from flobc.studies.records import Gap, Proposal
 from flobc.studies.reports import IgnoredReport, Outcome, find_reported_model
 
 _GAPS: dict[Gap, str] = {
@@ -25,6 +35,11 @@ _GAPS: dict[Gap, str] = {
     "task": "has no figures, because the task shows no test examples",
     "failure": "could not measure the model",
 }
+_SCALING = (
+    "All sites used the means and standard deviations of the proposal's schema. Unless the proposer supplied others, "
+    "these are rounded figures of all its included rows, also those for validation and test."
+)
+_EARLIER_SCALING = "All sites used the earlier model's means and standard deviations, from the proposal's schema."
 _ENDS = {
     "declined": "declined",
     "withdrawn": "withdrew",
@@ -35,11 +50,15 @@ _ENDS = {
 
 @dataclass(frozen=True)
 class Delivery:
-    """A study's ``outcome`` without the reports of other models, and what its chain says about its ``model``."""
+    """A study's ``outcome`` without the reports of other models, and what its chain says about its ``model``.
+
+    ``training`` has sentences for the methods. ``settings`` are those of them that a series shows too.
+    """
 
     outcome: Outcome
     model: bytes | None
-    methods: tuple[str, ...]
+    training: tuple[str, ...]
+    settings: tuple[str, ...]
     remarks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     has_chain: bool = False
     height: int | None = None
@@ -51,16 +70,14 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
     proposal = study.proposed.proposal
     if chain is None:
         model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
-        return Delivery(
-            _ignore_others(outcome, model),
-            model,
-            describe_task(study.genesis, has_model=proposal.kind != "description"),
-        )
+        settings = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
+        return Delivery(_ignore_others(outcome, model), model, settings, settings)
     with closing(open_chain(chain)) as reader:
         height = choose_height(reader)
         model = reader.require_block(height).header.model if height else study.genesis.initial_model
-        methods, remarks = describe_training(reader, build_annotations(study).sites, height)
-    return Delivery(_ignore_others(outcome, model), model, methods, remarks, has_chain=True, height=height)
+        settings = tuple(describe_last_settings(reader))
+        training, remarks = describe_training(reader, build_annotations(study).sites, height)
+    return Delivery(_ignore_others(outcome, model), model, training, settings, remarks, has_chain=True, height=height)
 
 
 def _ignore_others(outcome: Outcome, model: bytes | None) -> Outcome:
@@ -77,7 +94,7 @@ def build_results(delivery: Delivery) -> Results:
         purpose=proposal.purpose,
         kind=proposal.kind,
         sites=tuple(_describe_site(delivery, name) for name in proposal.sites),
-        methods=(*delivery.methods, *_describe_design(delivery)),
+        methods=(*_describe_proposal(proposal), *delivery.training, *_describe_design(delivery)),
         notes=tuple(_list_notes(delivery)),
         provenance=(_name_federation(delivery), *_list_provenance(delivery)),
     )
@@ -115,7 +132,12 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
         purpose=proposal.purpose,
         kind="leave-one-site-out",
         sites=tuple(sites),
-        methods=(*describe_task(proposal.genesis), design, f"These sites trained. {' '.join(trained)}"),
+        methods=(
+            *_describe_proposal(proposal),
+            design,
+            *_merge_settings(by_site),
+            f"These sites trained. {' '.join(trained)}",
+        ),
         notes=tuple(dict.fromkeys(note for fold in folds for note in (*_list_notes(fold), *_list_departures(fold)))),
         provenance=(
             _name_federation(folds[0]),
@@ -153,6 +175,26 @@ def _describe_site(delivery: Delivery, name: str) -> SiteResult:
         remarks=(*remarks, *(["its data was changed during the study"] if report.has_changed_data else [])),
         signer=next(card.key.hex() for card in proposed.version.cards if card.name == name),
     )
+
+
+def _describe_proposal(proposal: Proposal) -> Iterator[str]:
+    yield from describe_task(proposal.genesis, has_model=proposal.kind != "description")
+    if proposal.kind == "description":
+        return
+    try:
+        schema = read_encoding(json.loads(proposal.schema), "The schema") if proposal.schema else None
+    except (DataError, ValueError, AttributeError, RecursionError):
+        yield "The proposal's schema cannot be read."
+        return
+    yield from describe_inputs(schema, _SCALING if proposal.start is None else _EARLIER_SCALING)
+    if proposal.rounds:
+        yield from describe_split(proposal.genesis, schema)
+
+
+def _merge_settings(folds: Mapping[str, Delivery]) -> Iterator[str]:
+    for sentence in dict.fromkeys(each for fold in folds.values() for each in fold.settings):
+        names = [name for name, fold in folds.items() if sentence in fold.settings]
+        yield sentence if len(names) == len(folds) else f"Without {' or '.join(names)}: {sentence}"
 
 
 def _describe_design(delivery: Delivery) -> Iterator[str]:

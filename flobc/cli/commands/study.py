@@ -297,8 +297,8 @@ def stop(name: str, reason: str, location: SiteLocation, console: Console) -> No
 @site_options
 def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Console) -> None:
     """Write the results of the study NAME: a page, its tables, the sites' signed reports, the model and the chain."""
-    from flobc.report.results_page import PAGE, summarise_results  # noqa: PLC0415 - other commands need no statistics
-    from flobc.site.study_export import write_page, write_study_export  # noqa: PLC0415
+    from flobc.report.results_page import PAGE, summarise_results, write_page  # noqa: PLC0415 - slow to import
+    from flobc.site.study_export import write_study_export  # noqa: PLC0415
     from flobc.site.study_results import build_results, build_series_results  # noqa: PLC0415
 
     require_new(out)

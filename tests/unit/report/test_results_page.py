@@ -19,9 +19,10 @@ from flobc.report.results_page import FILES, PAGE, check_results, render_results
 from flobc.results.cohort import describe_numbers
 from flobc.results.disclosure import release, suppress_cells
 from flobc.results.figures import LARGEST, Cell, Characteristic, Flow, SiteFigures, parse_figures
-from flobc.results.findings import Findings
 from flobc.results.performance import measure_outcomes
+from flobc.results.pooling import Interval
 from flobc.results.results import Results, SiteResult
+from flobc.results.summary import PerformanceSummary, show_interval
 from flobc.results.tables import build_tables
 from tests.support.simulated_patients import KINDS, draw_figures, draw_outcomes
 
@@ -32,7 +33,7 @@ def gather(*sites, kind="training"):
 
 
 def read_table(results, name):
-    return list(csv.DictReader(build_tables(Findings(results))[name].encode_csv().decode().splitlines()))
+    return list(csv.DictReader(build_tables(PerformanceSummary(results))[name].encode_csv().decode().splitlines()))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -84,6 +85,18 @@ def test_only_sites_that_count_are_pooled():
     lines = dict(summarise_results(results))
     assert "200 test patients at 1 site that did not train" in lines["external"]
     assert re.search(r"gone \(withdrew\), s3 \(measured another kind.* again may have trained", lines["caution"])
+
+
+def test_only_an_end_of_zero_reads_as_zero():
+    assert show_interval(Interval(0.005, (0.0002, 0.01))) == "0.005 (0.00020 to 0.010)"
+    assert show_interval(Interval(-0.005, (-0.01, -0.0002))) == "-0.005 (-0.010 to -0.00020)"
+    assert show_interval(Interval(0.005, (0, 0.01))) == "0.005 (0.000 to 0.010)"
+
+
+def test_a_prediction_interval_has_numeric_columns():
+    rows = read_table(gather(*(draw_figures("number", 100, 1, seed) for seed in range(3))), "heterogeneity")
+    row = next(row for row in rows if row["Metric"] == "Mean error")
+    assert float(row["Prediction interval lower"]) < 0 < float(row["Prediction interval upper"])
 
 
 def describe(ages, *counts):

@@ -5,9 +5,11 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 from pytest import approx  # noqa: PT013
 from scipy import special
 
+from flobc.frameworks.pytorch.reported_metrics import compute_concordance
 from flobc.results import estimators
 from flobc.results.figures import Estimate
 from flobc.results.performance import measure_outcomes, resample, summarise_resamples
@@ -54,6 +56,17 @@ def test_random_effects_equal_those_of_metafor():
     fit = fit_random_effects(SITES, LOGIT)
     assert [fit.mean.value, *fit.mean.ends, fit.tau, fit.i_squared, fit.p_value] == approx(R["random_effects"])
     assert fit.prediction.ends == approx(R["prediction"])
+
+
+def test_sites_that_agree_by_chance_do_not_narrow_the_random_effects_interval():
+    sites = [site.model_copy(update={"value": v}) for site, v in zip(SITES, (0.78, 0.77, 0.79, 0.78), strict=True)]
+    assert fit_random_effects(sites, LOGIT).mean.ends == approx(R["agreeing"])
+
+
+def test_the_c_index_equals_the_one_that_a_task_reports():
+    """With censoring, and tied risks and times."""
+    reported = compute_concordance(torch.tensor(X), torch.tensor(np.column_stack(SURVIVAL)))
+    assert estimators.compute_concordance(X, *SURVIVAL).estimate(ROWS).value == approx(reported)
 
 
 def test_a_perfect_model_gets_neither_an_interval_nor_a_slope():

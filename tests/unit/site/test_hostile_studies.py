@@ -56,3 +56,5 @@ def test_a_gap_says_only_what_the_folder_proves():
     assert (
         build_series_results([read_delivery(outcome, None)]).sites[0].gap == "these results lack the study without it"
     )
+    methods = " ".join(build_series_results([read_delivery(outcome, None)]).methods)
+    assert all(each in methods for each in ("learning rate", "a weighted mean", "no differential privacy"))

@@ -16,9 +16,12 @@ from safetensors.numpy import load_file
 from sklearn.metrics import roc_auc_score
 
 from flobc.cli.main import main
+from flobc.data.column_encoding import Column
+from flobc.data.table_encoding import Label, TableEncoding
 from flobc.data.task_uri import TaskUri
 from flobc.errors import VerificationError
 from flobc.results.figures import parse_figures
+from flobc.results.methods import describe_inputs, describe_split, describe_task
 from flobc.site.audit_log import AUDIT_LOG, read_entries
 from flobc.site.doctor_checks import examine_site
 from flobc.site.earlier_model import load_origin
@@ -114,6 +117,19 @@ def test_a_description_has_each_sites_counts(finished):
             "yes": events,
             "no": SIZES[site.name] - events,
         }
+
+
+def test_the_methods_follow_from_the_proposal(finished):
+    described, validated = (verify_export(finished.folder / name) for name in ("relapse", "external"))
+    assert "standardised" not in " ".join(described.results.methods)
+    assert re.search(r"earlier model's means.*without an indicator", " ".join(validated.results.methods))
+    genesis = described.deliveries[0].outcome.study.genesis
+    assert "It had 4 inputs, 1 hidden layer of 128 units (ReLU), and 2 outputs." in describe_task(genesis)
+    schema = TableEncoding(Label("days"), (Column("age", "number"), Column("level", "number", gaps=True)))
+    assert "an indicator in 1 of 2 numeric columns" in describe_inputs(schema)[-1]
+    assert "stratified by outcome, into training (60 %)" in describe_split(genesis, schema)[0]
+    assert "within each class" in describe_split(genesis, replace(schema, label=Label("died", ("0", "1"))))[0]
+    assert "in the order of “day”" in describe_split(genesis, replace(schema, split_by="day"))[0]
 
 
 def test_the_stewards_results_are_those_of_the_export(finished):

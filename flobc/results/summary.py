@@ -46,9 +46,19 @@ def show_numbers(*values: float) -> list[str]:
     return [format(value, style) for value in values]
 
 
+def show_value_and_ends(interval: Interval) -> list[str]:
+    """Return an interval's numbers. An end that would round to 0 gets more digits, because its sign is a verdict."""
+    ends = interval.ends or ()
+    value, *texts = show_numbers(interval.value, *ends)
+    return [
+        value,
+        *(show_numbers(end)[0] if end and not float(text) else text for end, text in zip(ends, texts, strict=True)),
+    ]
+
+
 def show_interval(interval: Interval, prefix: str = "") -> str:
     """Return a text such as ``0.817 (0.700 to 0.920)``."""
-    value, *ends = show_numbers(interval.value, *(interval.ends or ()))
+    value, *ends = show_value_and_ends(interval)
     return f"{value} ({prefix}{ends[0]} to {ends[1]})" if ends else f"{value} (no interval)"
 
 
@@ -132,7 +142,7 @@ def _identify(performance: Performance) -> tuple[OutcomeKind, str]:
     return performance.kind, performance.own_name if performance.kind == "other" else ""
 
 
-class Findings:
+class PerformanceSummary:
     """The performance of all sites. If they measured different things, those of the majority count."""
 
     def __init__(self, results: Results) -> None:
