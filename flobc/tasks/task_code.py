@@ -102,5 +102,7 @@ def _find_flower_code(folder: Path) -> Code | None:
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(f"{project} does not describe a Flower app ({error!r}); compare it with flwr new.") from error
     code = collect(folder, [file for module in modules for file in list_files(folder, module)])
+    # Each once, because a site writes all of them into its requirements.txt.
+    requirements = tuple(dict.fromkeys((*dependencies, *code.requirements)))
     # The whole file counts, because it holds the app's configuration.
-    return Code(folder, (*code.files, project), (*dependencies, *code.requirements))
+    return Code(folder, (*code.files, project), requirements)
