@@ -82,7 +82,8 @@ class ModelHistory:
     def get(self, digest: bytes) -> Vector | None:
         """Return a model, a moment or a residual (float32[D]) of one of the newest blocks, or None.
 
-        What the stores cannot give for the two newest blocks comes from the validators, such as their moments.
+        What the stores cannot give for the two newest blocks comes from the validators, such as their moments. So
+        does the best model, if this ledger has missed its steps.
 
         **Raises** DataError if the stores are damaged and no validator has the vector.
         """
@@ -257,8 +258,10 @@ class ModelHistory:
     def _ask_validators(self, digest: bytes) -> Vector | None:
         # Only digests from headers, so that no client can make the validators search or send anything else.
         is_recent = any(digest in entry.vectors for entry in self._stores.index.list_entries()[-2:])
+        best = self._stores.index.get_best()
+        is_best = best is not None and best.block.header.model == digest
         try:
-            return self._validators.get_model(digest) if is_recent else None
+            return self._validators.get_model(digest) if is_recent or is_best else None
         except TransientError:
             return None
 

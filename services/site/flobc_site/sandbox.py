@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -59,6 +59,7 @@ class _Started:
     network: SandboxNetwork | None  # None without a sandbox
     cleanup: ExitStack
     is_job: bool
+    inodes: dict[str, int | None]  # of the data sets, by their paths in the policy
     kill_at_s: float | None = None
 
 
@@ -130,6 +131,9 @@ class LocalRunner:
                 self._started.pop(name).cleanup.close()
             elif started.network is not None:
                 started.network.report_unrouted()
+                # A mount keeps showing a file that was replaced. After a new start, the study notices the change.
+                if self._read_inodes(started.inodes) != started.inodes:
+                    self.stop(name)
         return dict.fromkeys(self._started)
 
     def start(self, assignment: Assignment) -> None:
@@ -146,6 +150,7 @@ class LocalRunner:
         logs = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)
         logs.mkdir(exist_ok=True)
+        inodes = self._read_inodes(assignment.datasets.values())
         with ExitStack() as cleanup, (logs / "supervisor.txt").open("ab") as log:
             cleanup.callback(self._proxy.dismiss, assignment.name)
             network = cleanup.enter_context(closing(SandboxNetwork(assignment, self._proxy))) if is_sandboxed else None
@@ -164,7 +169,9 @@ class LocalRunner:
                 pass_fds=[network.inner.fileno()] if network else [],
                 start_new_session=True,
             )
-            self._started[assignment.name] = _Started(process, folder, network, cleanup.pop_all(), assignment.is_job)
+            self._started[assignment.name] = _Started(
+                process, folder, network, cleanup.pop_all(), assignment.is_job, inodes
+            )
 
     def stop(self, name: str) -> None:
         """See ``Runner``. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
@@ -185,6 +192,13 @@ class LocalRunner:
         listener = listen(HOST, 0)
         Tunnels().serve(listener, self._proxy.handle)
         return f"{HOST}:{listener.getsockname()[1]}"
+
+    def _read_inodes(self, paths: Iterable[str]) -> dict[str, int | None]:
+        inodes: dict[str, int | None] = dict.fromkeys(paths)
+        for path in inodes:
+            with suppress(OSError):
+                inodes[path] = self._resolve(path).stat().st_ino
+        return inodes
 
     def _resolve(self, path: str) -> Path:
         """Return the real path of an entry in the policy. A relative one starts at the site's directory."""

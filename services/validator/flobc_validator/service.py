@@ -61,6 +61,7 @@ from flobc.runtime.tracing import list_trace_ids
 from flobc.task_api.model_spec import build_step_coding
 from flobc.tasks.task_code import validate_same_code
 from flobc.user_code.plugins import require_rules
+from flobc_validator.best_model_keeper import BestModelKeeper
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
@@ -121,6 +122,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
                 snapshots=snapshots,
                 start=start,
                 round_path=settings.data / "seals" / "round",
+                best_path=settings.data / "best" if chain.study else None,
                 keep_payloads=settings.keep_payloads,
                 rounds=settings.rounds,
                 reading=reading,
@@ -296,7 +298,7 @@ class ServiceParts:
 
     ``round_path``: the file for the last sealed round. ``held``: caches from which old models and updates are evicted.
     ``rounds``: the height at which the validator stops its work; 0 means never. ``reading``: stores for reading keys
-    that change; None if updates are not encrypted.
+    that change; None if updates are not encrypted. ``best_path``: the file of a ``BestModelKeeper``, if there is one.
     """
 
     chain: ServiceChain
@@ -312,6 +314,7 @@ class ServiceParts:
     keep_payloads: bool
     rounds: int = 0
     reading: ReadingStores | None = None
+    best_path: Path | None = None
 
 
 class VectorAccess:
@@ -356,6 +359,7 @@ class ValidatorService:
             parts.chain.genesis.initial_model,
             max(FEWEST_STEPS, build_step_coding(parts.chain.genesis).steps_per_model),
         )
+        self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
         self._traces = ValidatorTraces(loop.tracer)
         self._outbox = Outbox(parts.topics.log)
         log = TracedLog(self._outbox, self._traces)
@@ -509,6 +513,8 @@ class ValidatorService:
         self._node.on_payloads([header])
 
     def _on_record(self, step: Step) -> None:
+        if step.committed is not None and self._best is not None:
+            self._best.on_block(step.before.head.certified_header, step.committed.certified_header)
         if step.committed is not None:
             self.on_certified(step.committed, step.before.head.header, step.before.params)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -21,6 +22,7 @@ from flobc.chain.rebuild_ledger import rebuild
 from flobc.errors import VerificationError
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import verify_model
+from flobc.node.retention import Retention
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import keep_best
 from flobc.ports.topics import get_topic_names
@@ -30,6 +32,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper
+from flobc_validator.best_model_keeper import BestModelKeeper
 from tests.support.dialogue import Chain
 from tests.support.stepped_chain import SteppedChain, build_ledger_stores
 from tests.support.stopped_system import PLAN, write_partition
@@ -126,3 +129,28 @@ def test_a_dead_ledger_does_not_keep_a_system_from_stopping(tmp_path, caplog):
     keep_best(tmp_path, [f"127.0.0.1:{find_free_port()}"])
     assert "export it after the next start" in caplog.text
     assert not list(tmp_path.iterdir())
+
+
+def test_a_studys_validator_keeps_the_best_model_through_a_restart(tmp_path):
+    """STUDY-20."""
+    held, chain, _, _ = record(9)
+    for step in fold_log(build_initial_state(held.genesis), chain.log):
+        if step.committed is None:
+            continue
+        if step.committed.height in (1, 7):
+            retention = Retention(Mock(), None, held.genesis.initial_model)
+            keeper = BestModelKeeper(tmp_path / "best", retention)
+        retention.on_block(step.committed.header)
+        retention.on_commit(step.after)
+        keeper.on_block(step.before.head.certified_header, step.committed.certified_header)
+    # Later models are still bases of updates.
+    assert [height for height in range(1, 7) if held.headers[height].model in retention.models] == [3]
+
+
+def test_a_ledger_that_missed_the_best_model_asks_the_validators():
+    """STUDY-20."""
+    held, _, stores, history = record(9)
+    stores.steps.keep_only(frozenset())
+    digest = held.headers[3].model
+    assert np.array_equal(history.get(digest), held.vectors[digest])
+    assert history.get(held.headers[4].model) is None

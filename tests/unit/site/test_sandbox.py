@@ -24,6 +24,7 @@ from flobc_site.tunnels import Tunnels
 from tests.support.running_sites import find_free_ports, require_programs
 from tests.support.site_network import echo, serve, write_plan
 from tests.support.studies import FEDERATION
+from tests.support.waiting import wait_until
 
 LIST_FILES = """
 import json, os, sys
@@ -188,3 +189,22 @@ def test_a_port_that_is_taken_is_named(tmp_path):
         assignment = Assignment("relapse", tmp_path, 0, None, {}, has_code=True)
         with pytest.raises(UsageError, match=f"cannot listen on {taken} for the validator"):
             SandboxNetwork(assignment, build_proxy(SiteDirectory(tmp_path)))
+
+
+def test_a_study_stops_when_its_data_is_replaced_by_another_file(tmp_path, monkeypatch):
+    """STUDY-18."""
+    rows = write(tmp_path / "rows.csv")
+    build_sandbox(tmp_path / "south", {"patients": rows})
+    directory = SiteDirectory(tmp_path / "south")
+    assignment = Assignment(
+        "relapse", directory.studies / "relapse", 0, None, {"train/patients": str(rows)}, has_code=False
+    )
+    write_plan(assignment.folder, listen=None, validators=())
+    runner = LocalRunner(directory, build_proxy(directory))
+    monkeypatch.setattr(
+        runner, "build_sandbox", lambda *_: ["sh", "-c", "cat"]
+    )  # ends like a supervisor, with its input
+    runner.start(assignment)
+    assert "relapse" in runner.list_started()
+    write(tmp_path / "new.csv").replace(rows)
+    wait_until(lambda: not runner.list_started())
