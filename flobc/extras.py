@@ -40,6 +40,7 @@ EXTRAS = {
     "flower": ("flwr",),
     "huggingface": ("transformers", "huggingface_hub", "peft", "timm"),
     "provenance": ("model_signing", "OpenSSL"),
+    "quantization": ("bitsandbytes",),
     "s3": ("boto3", "botocore"),
     "tracing": ("opentelemetry.exporter.otlp.proto.grpc",),
 }

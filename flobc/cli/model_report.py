@@ -70,7 +70,12 @@ def list_model_warnings(report: ModelReport) -> Iterator[str]:
     """Yield a sentence for each limit of this folder's proof."""
     tensors = report.tensors
     if tensors.absent:
-        yield f"The folder lacks frozen tensors of the chain's model: {_join(tensors.absent)}."
+        names = (
+            _join(tensors.absent)
+            if len(tensors.absent) <= _LISTED
+            else f"{len(tensors.absent)}, so its base model is not checked"
+        )
+        yield f"The folder lacks frozen tensors of the chain's model: {names}."
     if tensors.by_value:
         yield f"Of tied or renamed tensors, the values are proved but not the names: {_join(tensors.by_value)}."
     if lacking := report.height - len(report.history.heights):

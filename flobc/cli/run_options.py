@@ -16,10 +16,10 @@ from typing import Any
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
-from flobc.config.value_types import accept_plain, choice, expand_path, path, text
-from flobc.data.loader import TABLES, DataOptions, count_groups
+from flobc.config.value_types import accept_plain, expand_path, path, text
+from flobc.data.loader import TABLES, DataOptions, count_groups, list_chat_files
 from flobc.data.partitioning import BY_SITE
-from flobc.data.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
+from flobc.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
 from flobc.errors import UsageError
 from flobc.tasks import shipped_names
 from flobc.tasks.export_files import read_exported_encoding
@@ -104,7 +104,7 @@ own_data_options = bundle(
     "own",
     OwnData,
     [item.name for item in dataclasses.fields(OwnData)],
-    option("--data", PATH, "a table, a folder with one file per party, or a folder of images", section=_OWN),
+    option("--data", PATH, "a table, chats, a folder with one file per party, or a folder of images", section=_OWN),
     label_option(section=_OWN),
     partition_by_option(section=_OWN),
     group_by_option(section=_OWN),
@@ -124,7 +124,12 @@ own_data_options = bundle(
         section=_OWN,
     ),
     text_option(section=_OWN),
-    option("--tune", choice(*TUNINGS), "what to train of a pretrained model (default: lora)", section=_OWN),
+    option(
+        "--tune",
+        text("lora or all", metavar="lora|all"),
+        "what to train of a pretrained model (default: lora); for chats also as lora:rank=16,base=4bit",
+        section=_OWN,
+    ),
     option("--image-size", text("a size", metavar="PIXELS"), "width and height to scale images to", section=_OWN),
     option(
         "--validation-examples",
@@ -165,7 +170,7 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         if name in given:
             raise UsageError(f"--data already says what to train on; leave {PARAMETERS[name].flag} out.")
     implied: dict[str, Any] = {}
-    task = name_task(own, data)
+    task = _fit_base(name_task(own, data), given.get("device"))
     options = DataOptions(
         task.label,
         task.partition_by,
@@ -189,6 +194,13 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
     return {**implied, **given, "task": str(task), "data_dir": data.parent}
 
 
+def _fit_base(task: TaskUri, device: str | None) -> TaskUri:
+    """Give a chat model for GPUs a base of bfloat16. It is part of the name, because all parties need the same."""
+    if not task.has_chats or not (device or "").startswith("cuda") or "base=" in task.tune or task.start_from:
+        return task
+    return dataclasses.replace(task, tune=f"{task.tune or TUNINGS[0]}{',' if ':' in task.tune else ':'}base=bfloat16")
+
+
 def find_data(what: str) -> Path | None:
     """Return the path if ``what`` is a file or folder of data, or None if it names a task."""
     is_task = what.partition(":")[0] in (*shipped_names(), "flower", "data")
@@ -197,7 +209,7 @@ def find_data(what: str) -> Path | None:
     data = expand_path(what)
     if data.exists():
         return data
-    if data.suffix.lower() in (*TABLES, ".npz") or "/" in what:
+    if data.suffix.lower() in (*TABLES, ".npz", CHAT_FILE) or "/" in what:
         raise UsageError(f"There is no file or folder {data}; check the path.")
     return None
 
@@ -219,13 +231,18 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         model = model or known["model"]
         chosen["tune"] = own.tune or known.get("tune", "")
         chosen["start_from"] = own.start_from.name if own.start_from.parent == data.parent else str(own.start_from)
-    return dataclasses.replace(describe_task(own, data.name, model), **chosen)  # type: ignore[arg-type]
+    return dataclasses.replace(describe_task(own, data.name, model, data), **chosen)  # type: ignore[arg-type]
 
 
-def describe_task(own: OwnData, path: str, model: str) -> TaskUri:
-    """Return the task with those options that name no files. **Raises** UsageError if they contradict each other."""
+def describe_task(own: OwnData, path: str, model: str, sample: Path | None) -> TaskUri:
+    """Return the task with those options that name no files, for data like ``sample``.
+
+    **Raises** UsageError if they contradict each other.
+    """
     names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune", "validation_examples")
     chosen = {name: getattr(own, name) or "" for name in names}
+    if sample is not None and not path.lower().endswith(CHAT_FILE) and list_chat_files(sample):
+        chosen["kind"] = CHAT_KIND
     return TaskUri(path, size=own.image_size or "", drop=own.drop, where=own.where, model=model, **chosen)
 
 

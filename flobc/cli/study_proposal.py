@@ -278,7 +278,7 @@ def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample
     console.say(hint)
 
 
-def _name_task(task: str | None, own: OwnData, dataset: str) -> str | TaskUri:
+def _name_task(task: str | None, own: OwnData, dataset: str, sample: Path | None) -> str | TaskUri:
     """Return the name of a task, or the options of one without code. **Raises** UsageError if they do not fit."""
     if own.data is not None and not own.data.exists():
         raise UsageError(f"There is no file or folder {own.data}; check the path.")
@@ -289,7 +289,7 @@ def _name_task(task: str | None, own: OwnData, dataset: str) -> str | TaskUri:
     if own.start_from and own.schema:
         raise UsageError("The earlier model decides --schema; leave it out.")
     if task is None:
-        return describe_task(own, dataset, own.model or "")
+        return describe_task(own, dataset, own.model or "", sample)
     for name, value in dataclasses.asdict(own).items():
         if name not in ("data", "start_from") and value not in (None, ()):
             raise UsageError(f"--{name.replace('_', '-')} has no effect on the task {task}; leave out one of the two.")

@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from flobc.data.chats import CHATS, ChatLine, read_chats, read_field
 from flobc.data.column_encoding import GROUPED
 from flobc.data.csv_tables import Table, join_tables, write_table
 from flobc.data.eligibility import select_eligible
@@ -69,7 +70,7 @@ from flobc.data.table_encoding import (
     recognise_columns,
     recognise_label,
 )
-from flobc.data.task_uri import TaskUri, is_pretrained, resolve
+from flobc.data.task_uri import CHAT_FILE, TaskUri, is_pretrained, resolve
 from flobc.data.time_order import describe_periods, describe_time_order, divide_by_time, read_times
 from flobc.errors import DataError
 from flobc.task_api.task import Examples, Indices, Splits, concatenate
@@ -173,10 +174,12 @@ class LoadedData:
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
-    """Load a table, arrays, a folder of such files (one per party), or images.
+    """Load a table, arrays, chats, a folder of such files (one per party), or images.
 
     **Raises** DataError if the data is missing, damaged, or of another kind.
     """
+    if chat_files := list_chat_files(path):
+        return _load_chats(path, chat_files, data_options)
     left_out: list[str] = []
     if (pictures := _list_pictures(path, data_options, left_out.append)) is not None:
         _require_no_table_options(path, data_options)
@@ -202,7 +205,8 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         return _load_arrays(path.name, files, data_options.encoding)
     if kinds[0] not in TABLES:
         raise DataError(
-            f"Cannot read {path}: expected {', '.join(TABLES)}, .npz or a folder. Save a table as .csv, or write a "
+            f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
+            "or write a "
             "task for other data."
         )
     tables = [read_any_table(each) for each in files]
@@ -292,8 +296,66 @@ def list_files(path: Path) -> list[Path]:
     if not path.exists():
         raise DataError(f"There is no file or folder {path}; check the path.")
     if path.is_dir():
-        return [each for each in list_visible(path) if each.suffix.lower() in (*TABLES, ".npz")]
+        visible = list_visible(path)
+        files = [each for each in visible if each.suffix.lower() in (*TABLES, ".npz")]
+        chats = [each for each in visible if each.suffix.lower() == CHAT_FILE]
+        # Beside images, JSON lines describe them.
+        return files or (chats if chats and not any(map(is_picture, path.rglob("*"))) else [])
     return [path]
+
+
+def list_chat_files(path: Path) -> list[Path]:
+    """Return the files of chats that a path means, or none for other data. **Raises** DataError."""
+    return [file for file in list_files(path) if file.suffix.lower() == CHAT_FILE]
+
+
+def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
+    """Load chats. The features are their lines of JSON, and all labels are 0."""
+    lines = read_chats(files)
+    parts = {file.stem: _find_part(file) for file in files}
+    is_divided = "train" in parts.values() and all(parts.values())
+    given = np.array([parts[line.file] for line in lines]) if is_divided else None
+    groups = np.array([line.file for line in lines]) if path.is_dir() and not is_divided else None
+    if data_options.partition_by:
+        groups = np.array(read_field(lines, data_options.partition_by))
+    labels = np.zeros(len(lines), np.int64)
+    chosen, persons = _group_chats(lines, data_options.group_by)
+    if given is not None and (given != given[chosen][persons]).any():
+        raise DataError(f"{path.name} has a {data_options.group_by} in several parts; keep each in one file.")
+    divided = divide(labels[chosen], *(None if each is None else each[chosen] for each in (groups, given)))
+    rows = list_rows(persons, divided)
+    examples = Examples(np.array([line.text for line in lines], object), labels)
+    notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
+    if plain := sum(line.chat.is_plain for line in lines):
+        notes.append(f"{plain} prompts and completions are plain texts, which get no chat template")
+    return LoadedData(build_splits([examples[part] for part in rows], rows, groups), {"format": CHATS}, tuple(notes))
+
+
+def _group_chats(lines: Sequence[ChatLine], group_by: str) -> tuple[Indices, Indices]:
+    """Return the first chat of each value of the field ``group_by``, and the number of each chat's value."""
+    values = np.array(read_field(lines, group_by)) if group_by else np.arange(len(lines))
+    _, firsts, persons = np.unique(values, return_index=True, return_inverse=True)
+    return firsts, persons
+
+
+def split_chats(
+    source: Path, data_options: DataOptions, out: Path, parties: int, scheme: ShardScheme, seed: int
+) -> Manifest:
+    """Write ``party-1.jsonl`` and so on like :func:`split_table`. The lines keep their texts."""
+    require_new(out)
+    lines = read_chats([source])
+    chosen, persons = _group_chats(lines, data_options.group_by)
+    groups = np.array(read_field(lines, data_options.partition_by))[chosen] if data_options.partition_by else None
+    shards = list_rows(persons, assign_indices(np.zeros(len(chosen), np.int64), parties, scheme, seed, groups))
+    files = []
+    with new_directory(out) as partial:
+        for number, rows in enumerate(shards, 1):
+            content = "".join(f"{lines[row].text}\n" for row in rows).encode()
+            files.append(PartyFile(f"party-{number}{CHAT_FILE}", len(rows), sha256(content).hexdigest()))
+            (partial / files[-1].file).write_bytes(content)
+        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
+        write_manifest(manifest, partial)
+    return manifest
 
 
 def describe_left_out(path: Path) -> list[str]:
@@ -371,7 +433,7 @@ def _load_table(
         origin = "the schema" if data_options.schema else "the model's first data"
         warnings += _compare_with_known(table, schema, origin, labels, rows[0])
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
-    splits = _build_splits(parts, rows, groups)
+    splits = build_splits(parts, rows, groups)
     notes = (*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division)
     if data_options.where:
         notes += (f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(data_options.where)}",)
@@ -523,7 +585,7 @@ def read_schema(path: Path) -> TableEncoding:
         raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
 
 
-def _build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
+def build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
     """Return training, validation and test data with their groups. ``rows`` are each part's places in ``groups``."""
     train, validation, test = (None if groups is None else groups[part] for part in rows)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
@@ -684,7 +746,7 @@ def _standardise(
     encoding = {"format": ARRAYS, "shape": list(values.shape[1:]), **encoding}
     scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
     encoded = Examples(scaled, examples.labels)
-    splits = _build_splits([encoded[part] for part in rows], rows, groups)
+    splits = build_splits([encoded[part] for part in rows], rows, groups)
     return LoadedData(splits, encoding, (_describe_arrays(name, len(values), encoding),))
 
 
@@ -742,4 +804,4 @@ def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOp
         _describe_arrays(name, len(listed), encoding),
         *image_decoding.describe_changes(measured, inputs.row_shape),
     )
-    return LoadedData(_build_splits([examples[part] for part in rows], rows, sites), encoding, notes, warnings)
+    return LoadedData(build_splits([examples[part] for part in rows], rows, sites), encoding, notes, warnings)

@@ -21,6 +21,12 @@ TABLE_MODELS = ("mlp", "linear")
 """The models that start from random weights. The first is the default."""
 TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 """A small pretrained model for English, which messages suggest."""
+CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+"""The same for chats."""
+CHAT_FILE = ".jsonl"
+CHAT_KIND = "chats"
+_BASES = ("float32", "bfloat16", "4bit")
+_NOT_FOR_CHATS = ("label", "schema", "size", "drop", "class_weight", "text", "split_by", "where")
 ALL_WEIGHTS = "all"
 TUNINGS = ("lora", ALL_WEIGHTS)
 """The values of ``tune``. The first is the default."""
@@ -30,6 +36,45 @@ ENCODING = "encoding"
 """Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
 _REPEATABLE = ("drop", "where")
 _CRITERION = re.compile(r"([^<>=!]+)(<=|>=|!=|==|=|<|>)([^<>=!]+)")
+
+
+@dataclass(frozen=True)
+class Tuning:
+    """The value of ``--tune``, such as ``lora:rank=16,base=4bit``. All arguments but ``rank`` are only for chats.
+
+    The defaults of ``rank`` and ``max_length`` are those of peft and trl. Four chats of that length have logits of 2 GiB
+    in a model with 128,000 words, so more are not computed at once.
+    """
+
+    method: str = TUNINGS[0]
+    rank: int = 8
+    base: str = _BASES[0]
+    max_length: int = 1024
+    micro_batch_size: int = 4
+
+
+def parse_tuning(text: str, *, has_chats: bool = True) -> Tuning:
+    """Parse the value of ``--tune``. **Raises** UsageError.
+
+    >>> parse_tuning("lora:rank=16").rank
+    16
+    """
+    method, _, arguments = (text or TUNINGS[0]).partition(":")
+    if method not in TUNINGS:
+        raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {method!r}.")
+    known = ["rank"] * (method != ALL_WEIGHTS) + ["base", "max_length", "micro_batch_size"] * has_chats
+    bases = _BASES[:2] if method == ALL_WEIGHTS else _BASES
+    values: dict[str, Any] = {}
+    for name, _, value in (part.partition("=") for part in arguments.split(",") if part):
+        if name not in known or name in values:
+            raise UsageError(
+                f"For this data, --tune {method} takes {', '.join(known) or 'no arguments'}, each once; not {name!r}."
+            )
+        if not (value in bases if name == "base" else value.isdecimal() and int(value)):
+            expected = f"one of {', '.join(bases)}" if name == "base" else "a whole number above 0"
+            raise UsageError(f"{name} of --tune {method} must be {expected}, not {value!r}.")
+        values[name] = value if name == "base" else int(value)
+    return Tuning(method, **values)
 
 
 @dataclass(frozen=True)
@@ -46,7 +91,8 @@ class TaskUri:
     - ``drop``: the columns not to learn from. The name may have this option several times.
     - ``class_weight``: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
     - ``text``: the column that a pretrained model reads.
-    - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights.
+    - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights (:class:`Tuning`).
+    - ``kind``: ``chats`` if the path is a folder of chat files.
     - ``start_from``: an exported model, whose weights and encoding the chain begins with.
     - ``validation_examples``: on how many of its examples each validator scores a pretrained model.
     - ``where``: eligibility criteria such as ``age>=18``, which a row must all meet. It may also occur several times.
@@ -67,12 +113,16 @@ class TaskUri:
     validation_examples: str = ""
     split_by: str = ""
     where: tuple[str, ...] = ()
+    kind: str = ""
 
     def __post_init__(self) -> None:
         for criterion in self.where:
             parse_criterion(criterion)
-        if self.tune not in ("", *TUNINGS):
-            raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {self.tune!r}.")
+        if self.kind not in ("", CHAT_KIND):
+            raise UsageError(f"The kind of data can only be {CHAT_KIND}, not {self.kind!r}.")
+        if self.has_chats:
+            self._validate_for_chats()
+        parse_tuning(self.tune, has_chats=self.has_chats)
         for name in ("text", "tune", "validation_examples"):
             if getattr(self, name) and not is_pretrained(self.model):
                 option = name.replace("_", "-")
@@ -82,6 +132,21 @@ class TaskUri:
         count = self.validation_examples
         if count and not (count.isdecimal() and int(count) >= 2):
             raise UsageError(f"--validation-examples must be a whole number of at least 2, not {count!r}.")
+
+    @property
+    def has_chats(self) -> bool:
+        """Whether the data is chats. The name says so, because a party without data must build the same model."""
+        return self.kind == CHAT_KIND or self.path.lower().endswith(CHAT_FILE)
+
+    def _validate_for_chats(self) -> None:
+        for name in _NOT_FOR_CHATS:
+            if getattr(self, name):
+                option = "image-size" if name == "size" else name.replace("_", "-")
+                raise UsageError(
+                    f"JSON lines are read as chats, which take no --{option}; leave it out, or give a table."
+                )
+        if not is_pretrained(self.model):
+            raise UsageError(f"Chats need a pretrained language model; name one, such as --model {CHAT_MODEL}.")
 
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}

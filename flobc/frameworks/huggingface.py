@@ -6,7 +6,6 @@ Both libraries come with the extra ``huggingface``. They are imported only when 
 from __future__ import annotations
 
 import copy
-import gc
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -17,7 +16,9 @@ import numpy as np
 import torch
 from torch import nn
 
+from flobc.data.chats import parse_chat
 from flobc.errors import UsageError
+from flobc.frameworks.chat_templates import encode_chats
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.huggingface_files import (
     REVISION,
@@ -29,6 +30,7 @@ from flobc.frameworks.pytorch.huggingface_files import (
 from flobc.frameworks.pytorch.objectives import IGNORED
 from flobc.frameworks.pytorch.reported_metrics import Metrics
 from flobc.frameworks.pytorch.task import TorchTask
+from flobc.task_api.model_files import ADAPTER_CONFIG
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 from flobc.text.did_you_mean import suggest
 
@@ -52,6 +54,7 @@ def build_hugging_face_task(
     adapter: Any = None,
     settings: TrainSettings | None = None,
     metrics: Metrics = (),
+    tokenizer: Any = None,
     **options: Any,
 ) -> TorchTask:
     """Return a task that trains a model of transformers with the loss that the model computes itself.
@@ -59,7 +62,7 @@ def build_hugging_face_task(
     ``model`` is an argument for ``from_pretrained``, or a function that builds a model. ``kind`` is the model's
     purpose: ``SequenceClassification``, ``CausalLM``, ``TokenClassification``, ``ImageClassification`` and so on.
     ``options`` are passed to ``from_pretrained``, for instance ``num_labels=5`` or ``id2label``. ``metrics`` are shown
-    for the test set, for instance ``["perplexity"]`` for a language model.
+    for the test set, for instance ``["perplexity"]`` for a language model. ``tokenizer`` is as for ``TorchTask``.
 
     ``adapter`` is a configuration of peft, such as ``LoraConfig``. With an adapter, only the adapter and the layers
     that the checkpoint lacks are trained and sent. Digests make sure that all parties use the same base model. The
@@ -68,7 +71,7 @@ def build_hugging_face_task(
     checkpoint = None if callable(model) else Checkpoint(str(model), kind, options)
 
     def build() -> nn.Module:
-        built, drawn = checkpoint.copy_model() if checkpoint else (model(), [])  # type: ignore[operator]
+        built, drawn = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
         config = getattr(built, "config", None)
         if config is not None and getattr(config, "pad_token_id", 0) is None:  # required for classifying batches
             end = config.eos_token_id
@@ -76,46 +79,48 @@ def build_hugging_face_task(
         return built if adapter is None else add_adapter(built, adapter, drawn)
 
     chosen = settings or (FINE_TUNING if adapter is None else ADAPTER_TUNING)
-    return TorchTask(name, build, load, chosen, loss="model", metrics=metrics)
+    return TorchTask(name, build, load, chosen, loss="model", metrics=metrics, tokenizer=tokenizer)
 
 
 class Checkpoint:
-    """A pretrained model of transformers, which is read only once. ``options`` are those of ``from_pretrained``."""
+    """A pretrained model of transformers. ``options`` are those of ``from_pretrained``."""
 
     def __init__(self, name: str, kind: str, options: Mapping[str, Any]) -> None:
         self._name = name
         self._kind = kind
         # Models of timm ignore the length of id2label, and would keep their old head.
         self._options = {"num_labels": len(options["id2label"]), **options} if "id2label" in options else options
-        self._loaded: tuple[nn.Module, list[str]] | None = None
+        self._is_first = True
 
-    def __getstate__(self) -> dict[str, Any]:
-        """Leave out the model, because a worker process reads the files faster than a copy."""
-        return {**vars(self), "_loaded": None}
+    def load_model(self) -> tuple[nn.Module, list[str]]:
+        """Return the model, and the names of the tensors that the checkpoint lacks.
 
-    def copy_model(self) -> tuple[nn.Module, list[str]]:
-        """Return a new copy of the model, and the names of the tensors that the checkpoint lacks.
-
-        These tensors have the same random values in every copy. **Raises** UsageError if the model cannot be loaded.
+        These tensors have the same random values each time. **Raises** UsageError if the model cannot be loaded.
         """
-        if self._loaded is None:
-            with own_randomness(0):
-                self._loaded = self._load()
-        else:
-            gc.collect()  # the copies of trial steps refer to themselves, so they would stay until much later
-        return copy.deepcopy(self._loaded)
-
-    def _load(self) -> tuple[nn.Module, list[str]]:
-        if Path(self._name, "adapter_config.json").exists():
+        if Path(self._name, ADAPTER_CONFIG).exists():
             raise UsageError(f"The folder {self._name} holds an adapter, so it cannot be a base model; name its base.")
-        model, drawn = load_checkpoint(find_model_class(self._kind), self._name, **self._options)
+        with own_randomness(0):
+            model, drawn = load_checkpoint(find_model_class(self._kind), self._name, **self._options)
+        if self._is_first:
+            self._is_first = False
+            self._warn(model, drawn)
+            # The hub may get a new commit while this process runs.
+            self._options = {**self._options, "revision": _find_revision(self._name, self._options)}
+        setattr(model.config, REVISION, self._options["revision"])
+        return model, drawn
+
+    def _warn(self, model: Any, drawn: Sequence[str]) -> None:
         if 2 * len(drawn) > len(model.state_dict()):
             logger.warning(
                 "%s has no weights for %d of the %d tensors of this model, such as %s, so they start at random.",
                 *(self._name, len(drawn), len(model.state_dict()), drawn[0]),
             )
-        setattr(model.config, REVISION, _find_revision(self._name, self._options))
-        return model, drawn
+        if model.dtype.itemsize == 2 and "dtype" not in self._options and not torch.cuda.is_available():
+            logger.warning(
+                "%s has weights of 16 bits, with which most CPUs are several times slower; give the task "
+                'dtype="float32", or dtype="auto" to keep them.',
+                self._name,
+            )
 
 
 def _find_revision(name: str, options: Mapping[str, Any]) -> str | None:
@@ -175,17 +180,26 @@ def list_own_layers(base: nn.Module, drawn: Sequence[str]) -> list[str]:
 
 
 def tokenize(
-    tokenizer: Any, texts: Sequence[str], labels: Sequence[Any] | None = None, max_length: int = 128
+    tokenizer: Any, texts: Sequence[Any], labels: Sequence[Any] | None = None, max_length: int = 128
 ) -> Examples:
     """Convert texts to tokens. Each text is cut or padded to ``max_length`` tokens; a warning counts the cut ones.
 
     ``tokenizer`` is a tokenizer of transformers, or an argument for ``AutoTokenizer.from_pretrained``. If no ``labels``
     are given, the tokens are also the labels, as language models require.
 
+    ``texts`` may also be chats: lists of messages, or the objects of a chat file (`flobc docs chats`). They get the
+    tokenizer's template, only their answers are labels, and they are padded to the longest one.
+
     **Shapes**: ``input_ids`` and ``attention_mask`` (N, ``max_length``).
     """
     if isinstance(tokenizer, str | Path):
         tokenizer = load_tokenizer(str(tokenizer))
+    if labels is None and len(texts) and not isinstance(texts[0], str):
+        chats = [parse_chat(each if isinstance(each, Mapping) else {"messages": each}, "A chat") for each in texts]
+        encoded_chats = encode_chats(tokenizer, chats, max_length)
+        for warning in encoded_chats.warnings:
+            logger.warning("%s", warning)
+        return encoded_chats.examples
     if tokenizer.pad_token is None:
         tokenizer.pad_token = tokenizer.eos_token
     encoded = tokenizer(list(texts), truncation=True, padding="max_length", max_length=max_length)

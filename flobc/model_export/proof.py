@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -39,6 +40,7 @@ from flobc.protocol.quorum import get_quorum
 from flobc.studies.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.studies.proof import StartedStudy, validate_configuration
 from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_files import find_other_file, list_model_files
 from flobc.task_api.task import Vector, compute_tensor_digest
 from flobc.user_code.importing import REQUIREMENTS
 
@@ -47,6 +49,10 @@ CONVERTED = "has_converted_tensors"
 """The manifest's key that says that the model's library wrote other tensors than those of the chain."""
 _RULE = "CHAIN-37"
 _LENGTH_BYTES = 4
+_OVERRIDING = re.compile(
+    r"(additional_)?chat_template.*|(added_tokens|special_tokens_map|adapter_config)\.json|tokenizer.*"
+)
+"""Files with which libraries would change a certified tokenizer or model."""
 
 
 @dataclass(frozen=True)
@@ -149,6 +155,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         if study is not None:
             _validate_consented(study, height, known, history)
         _validate_files(manifest["files"], hash_files(folder))
+        _validate_model_files(folder, genesis, manifest)
     except (UsageError, OSError) as error:
         raise VerificationError(height, _RULE, f"{str(error).partition(';')[0]}.") from error
     if tensors is None:
@@ -158,7 +165,8 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
             f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
             "cannot be compared with it; ask for the chain, and export the model yourself.",
         )
-    proof = (GENESIS, VECTOR, BLOCKS, STUDY, *(() if study is None else _list_study_files(study)))
+    proof: tuple[str, ...] = (GENESIS, VECTOR, BLOCKS, STUDY, *(() if study is None else _list_study_files(study)))
+    proof += tuple(list_model_files(genesis.model))
     uncertified = tuple(name for name in manifest["files"] if name not in proof and not WEIGHTS.fullmatch(name))
     return ModelReport(genesis, height, known, tensors, history, uncertified, study)
 
@@ -228,6 +236,19 @@ def _validate_files(listed: Mapping[str, str], actual: Mapping[str, str]) -> Non
         if name not in actual or listed.get(name) != actual[name]:
             change = "removed" if name not in actual else "changed" if name in listed else "added"
             raise DataError(f"the file {name!r} was {change} after the export")
+
+
+def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> None:
+    """Check tokenizer, chat template and adapter configuration (CHAIN-38). An export without the task has none."""
+    certified = list_model_files(genesis.model)
+    present = [name for name in manifest["files"] if name in certified or _OVERRIDING.fullmatch(name)]
+    if not certified or not (present or any(folder.glob("*config.json"))):
+        return
+    if (other := find_other_file(folder, genesis.model)) is not None:
+        raise DataError(f"the file {other!r} is missing, or is not the one that the chain certifies")
+    for name in present:
+        if name not in certified and not manifest.get(CONVERTED):
+            raise DataError(f"the chain's model has no file {name!r}")
 
 
 def _read_vector(folder: Path, genesis: Genesis, digest: str) -> Vector:

@@ -8,6 +8,7 @@ checkpoints that transformers writes. Such a tensor must equal some tensor of th
 
 from __future__ import annotations
 
+import json
 import re
 from collections import defaultdict
 from collections.abc import Iterator
@@ -15,16 +16,18 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from safetensors import SafetensorError, deserialize
+from safetensors import SafetensorError, safe_open
 
 from flobc.data.task_uri import ENCODING
 from flobc.errors import DataError
 from flobc.protocol.genesis import ModelSpec, place_tensors
+from flobc.task_api.model_files import FILE_PREFIX
 from flobc.task_api.task import Vector, compute_tensor_digest
 
-WEIGHTS = re.compile(r"(adapter_model|model(-\d+-of-\d+)?)\.safetensors")
+WEIGHTS = re.compile(r"(adapter_model|(base/)?model(-\d+-of-\d+)?)\.safetensors")
 """The names of the files from which libraries load tensors."""
 _ADAPTER = "adapter_model.safetensors"
+_PIECE_BYTES = 1 << 20
 _WRAPPERS = {"base_layer", "default", "modules_to_save", "original_module", "timm_model"}
 """Parts that peft and transformers add to names in memory, and leave out in files."""
 _REPLACED = ".original_module."
@@ -77,7 +80,8 @@ def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorRepo
         if tensor.name not in (found[_ADAPTER] if is_of_adapter else anywhere):
             raise DataError(f"the trained tensor {tensor.name!r} is missing in the files")
     used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
-    return TensorReport(checked, tuple(sorted(by_value)), tuple(name for name in used if name not in anywhere))
+    absent = tuple(name for name in used if name not in anywhere and not name.startswith(FILE_PREFIX))
+    return TensorReport(checked, tuple(sorted(by_value)), absent)
 
 
 class _TensorIndex:
@@ -118,12 +122,22 @@ def _round(values: Vector, dtype: str) -> bytes:
 
 def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
     """Yield the file, the name and the digest of each tensor."""
-    for path in sorted(path for path in folder.iterdir() if WEIGHTS.fullmatch(path.name)):
+    files = (path.relative_to(folder).as_posix() for path in folder.rglob("*.safetensors"))
+    for file in sorted(filter(WEIGHTS.fullmatch, files)):
+        # The library validates the header, but it returns only whole tensors, and none of bfloat16 without torch.
         try:
-            tensors = dict(deserialize(path.read_bytes()))
+            with safe_open(folder / file, "np") as opened:
+                names = sorted(opened.keys())
         except SafetensorError as error:
-            raise DataError(f"{path.name} is damaged ({error})") from error
-        for name, tensor in sorted(tensors.items()):
-            dtype = _DTYPES.get(tensor["dtype"], tensor["dtype"])
-            shape = (*tensor["shape"], 2) if dtype == "complex64" else tuple(tensor["shape"])
-            yield path.name, name, compute_tensor_digest(dtype, shape, tensor["data"])
+            raise DataError(f"{file} is damaged ({error})") from error
+        with (folder / file).open("rb") as stream:
+            header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
+            begin = stream.tell()
+            for name in names:
+                tensor = header[name]
+                dtype = _DTYPES.get(tensor["dtype"], tensor["dtype"])
+                shape = (*tensor["shape"], 2) if dtype == "complex64" else tuple(tensor["shape"])
+                start, stop = tensor["data_offsets"]
+                stream.seek(begin + start)
+                pieces = (stream.read(min(_PIECE_BYTES, stop - at)) for at in range(start, stop, _PIECE_BYTES))
+                yield file, name, compute_tensor_digest(dtype, shape, pieces)

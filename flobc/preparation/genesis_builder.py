@@ -8,6 +8,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from flobc.chain.seeded_keys import derive_identity
 from flobc.config.run_parameters import ResolvedSettings
@@ -27,16 +28,18 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.task_api.calls import get_chain_metric
-from flobc.task_api.capabilities import DataDependentTask, LoopDeclaringTask, has_capability
+from flobc.task_api.capabilities import DataDependentTask, LoopDeclaringTask, RehearsingTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.task_api.model_spec import build_layout, build_model_spec
-from flobc.task_api.task import Task, Vector
+from flobc.task_api.task import DataSource, Task, Vector
 from flobc.task_api.train_settings import (
     TrainSettings,
     decode_train_settings,
     encode_train_settings,
 )
-from flobc.tasks.task_code import compute_code_digest
+from flobc.tasks.registry import get_task
+from flobc.tasks.task_code import compute_code_digest, find_task_code
 
 FEWEST_HIDING = 3
 """Of fewer updates, each trainer can compute the others from the public models."""
@@ -173,6 +176,7 @@ def build_genesis(
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     validate_agreements(params, "genesis")
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
+    rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
     initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(
         version=PROTOCOL_VERSION,
@@ -195,6 +199,19 @@ def build_genesis(
     if settings.preset in WARNINGS:
         logger.warning("%s", WARNINGS[settings.preset])
     return genesis, initial
+
+
+def rehearse_export(task: Task, name: str, model: ModelSpec, source: DataSource) -> None:
+    """Let the task of this ``name`` try its export, if it can. **Raises** UsageError."""
+    if has_capability(task, RehearsingTask):
+        task.rehearse_export(model, partial(_import_task, name, source) if find_task_code(name) else None)
+
+
+def _import_task(name: str, source: DataSource) -> Task:
+    task = get_task(name)
+    if has_capability(task, DataDependentTask):
+        task.describe_with(source)
+    return task
 
 
 def _warn_of_embeddings(names: Sequence[str]) -> None:
@@ -240,6 +257,8 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     if ours == theirs:
         return
     for mine, other in zip(ours, theirs, strict=False):
+        if other.name.startswith(FILE_PREFIX) and mine != other:
+            raise UsageError(describe_other_file(other.name.removeprefix(FILE_PREFIX)))
         if mine.name != other.name:
             break
         if mine.name == ENCODING and mine != other:

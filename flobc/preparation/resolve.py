@@ -63,6 +63,8 @@ _ROUNDS = "follows from --rounds"
 
 COMPRESS_FROM = 500_000
 """From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
+_BASE_PER_ADAPTER = 10
+"""From this ratio on, an adapter in ``int16`` is about as small as the whole model in ``sign``."""
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
 """Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
@@ -543,11 +545,12 @@ def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
     return dataclasses.replace(settings, rounds=height, sources={**settings.sources, "rounds": "the run ended early"})
 
 
-def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainParams:
+def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int = 0) -> ChainParams:
     """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
 
     Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
-    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (ADR 28).
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (ADR 28). An adapter on many
+    ``frozen`` parameters keeps ``int16`` instead of ``sign``, which would need more of its slow rounds (ADR 68).
 
     >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
     ['int16', 'sparse']
@@ -558,7 +561,8 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainPar
         return params
     rule = params.aggregation.rule
     may_need_dense = rule in COORDINATE_RULES or rule not in RULES  # nothing is known about a plug-in
-    if trained < COMPRESS_FROM or params.privacy.noise or may_need_dense:
+    is_adapter = not is_sgd and frozen >= _BASE_PER_ADAPTER * trained
+    if trained < COMPRESS_FROM or is_adapter or params.privacy.noise or may_need_dense:
         return dataclasses.replace(params, codec="int16")
     return dataclasses.replace(params, codec="sparse" if is_sgd else "sign")
 
@@ -588,7 +592,7 @@ def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, m
 
 def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
-    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd)
+    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd, frozen=model.count("frozen"))
     # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
     fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE

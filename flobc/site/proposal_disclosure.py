@@ -102,10 +102,12 @@ def reading_public_examples(sample: Sample) -> Iterator[Path | None]:
 
 
 def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
-    """Return the schema of a table, or no bytes for images. ``is_private``: the study has differential privacy.
+    """Return the schema of a table, or no bytes for other data. ``is_private``: the study has differential privacy.
 
     **Raises** UsageError if the proposal would reveal a person.
     """
+    if task.has_chats:
+        return b""
     if sample.schema is not None:
         return _format(_read_given(sample.schema, task, sample, is_private=is_private))
     if sample.path is None:

@@ -324,6 +324,16 @@ class ExportableTask(Protocol):
         """Write a folder that the model's library can load."""
 
 
+class RehearsingTask(Protocol):
+    """A task that tries its export before a chain is created, and before a site consents to a study."""
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Check that a trained model could be exported and loaded with the same outputs. **Raises** UsageError.
+
+        ``build_task`` can be pickled, and imports the task in another process. It is None for a task without a file.
+        """
+
+
 CAPABILITIES: Mapping[type, tuple[str, ...]] = {
     kind: tuple(name for name in vars(kind) if not name.startswith("_"))
     for kind in tuple(globals().values())

@@ -9,6 +9,7 @@ from flobc.numerics.codecs.signs import SignCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
+from flobc.task_api.model_files import FILE_PREFIX
 from flobc.task_api.task import ModelInfo, TensorInfo
 
 
@@ -18,7 +19,8 @@ def _build_tensor(tensor: TensorInfo) -> TensorSpec:
 
 def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
     """Return the model spec for the genesis; ``chunk_size`` is the number of coordinates in a chunk."""
-    return ModelSpec(tuple(_build_tensor(tensor) for tensor in info.tensors), info.size, chunk_size)
+    files = (TensorSpec(FILE_PREFIX + name, (0,), "uint8", "frozen", digest) for name, digest in info.files)
+    return ModelSpec((*map(_build_tensor, info.tensors), *files), info.size, chunk_size)
 
 
 def build_layout(spec: ModelSpec) -> Layout:

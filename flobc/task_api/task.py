@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -62,14 +62,15 @@ class TensorInfo:
         return prod(self.shape)
 
 
-def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | memoryview) -> bytes:
+def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | memoryview | Iterator[bytes]) -> bytes:
     """Return a tensor's SHA-256 (CHAIN-19).
 
     The hash is computed over dtype and shape in ASCII, such as ``float32[3,4]``, followed by the elements in
-    little-endian order.
+    little-endian order. ``contents`` may come in pieces.
     """
     hasher = hashlib.sha256(f"{dtype}[{','.join(map(str, shape))}]".encode())
-    hasher.update(contents)
+    for piece in contents if isinstance(contents, Iterator) else [contents]:
+        hasher.update(piece)
     return hasher.digest()
 
 
@@ -83,6 +84,7 @@ class ModelInfo:
             reveal which of these occur (`flobc docs leakage`).
         learning_rate: The rate of an optimizer that is part of the model, as in Lightning, or one that suits this
             model. A new chain takes it instead of that of the task's ``default_settings``.
+        files: The name and digest of each file of an exported folder that the chain certifies, such as a tokenizer.
 
     Examples:
         >>> from flobc import ModelInfo, TensorInfo
@@ -94,6 +96,7 @@ class ModelInfo:
     tensors: tuple[TensorInfo, ...]
     embeddings: tuple[str, ...] = ()
     learning_rate: float | None = None
+    files: tuple[tuple[str, bytes], ...] = ()
 
     @cached_property
     def size(self) -> int:

@@ -34,7 +34,7 @@ class TrainSettings:
         learning_rate: The local learning rate, above 0.
         momentum: The momentum of ``sgd``.
         batch_size: Examples per step.
-        epochs: Passes over the shard per update. Set it to None if you give ``steps``.
+        epochs: Passes over the shard per update. ``steps`` replaces the default of 1.
         steps: Batches per update.
         proximal_mu: The strength of the pull towards the received model (FedProx, Li et al. 2020, eq. 2).
         weight_decay: ``sgd`` and ``adam`` add it to the gradient, ``adamw`` subtracts it from the weights.
@@ -43,13 +43,15 @@ class TrainSettings:
         warmup_rounds: Rounds of the chain during which the learning rate rises.
         schedule: How the learning rate then falls to 0: ``constant``, ``linear`` or ``cosine``.
         schedule_rounds: The round at which the schedule ends.
+        micro_batch_size: Gradient accumulation: a batch is computed in parts of so many examples; 0 means at once.
+            The step is the same, unless examples affect each other, as with BatchNorm.
         round: The round that trains, from 1. FLoBC sets it.
 
     **Raises** UsageError if a value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
 
     Examples:
         >>> from flobc import TrainSettings
-        >>> settings = TrainSettings(optimizer="adam", learning_rate=0.01, epochs=None, steps=50, warmup_rounds=1)
+        >>> settings = TrainSettings(optimizer="adam", learning_rate=0.01, steps=50, warmup_rounds=1)
         >>> [settings.at_round(height).learning_rate for height in (0, 1)]
         [0.005, 0.01]
     """
@@ -71,6 +73,9 @@ class TrainSettings:
     schedule_rounds: int = declare(
         0, "round at which the schedule ends; by default the last round", read_if=(unless("schedule", "constant"),)
     )
+    micro_batch_size: int = declare(
+        0, "examples computed at once, with gradient accumulation; 0: a batch", read_if=(WITHOUT_NOISE,), is_rare=True
+    )
     round: int = field(default=0, compare=False, repr=False)
     """Number of the round that trains, from 1, or 0 for no particular round. Users cannot set it."""
 
@@ -82,6 +87,8 @@ class TrainSettings:
             )
         convert_parameters(self)
         validate_parameters(self, "training.")
+        if self.steps is not None and self.epochs == 1:
+            object.__setattr__(self, "epochs", None)
         if (self.epochs is None) == (self.steps is None):
             raise UsageError(f"Give either epochs or steps, not epochs={self.epochs} with steps={self.steps}.")
         if self.schedule != "constant" and self.schedule_rounds <= self.warmup_rounds:
@@ -112,6 +119,8 @@ def list_train_settings(settings: TrainSettings) -> dict[str, object]:
 def encode_train_settings(settings: TrainSettings, budget: float = 0.0) -> str:
     """Return the settings and a privacy budget as JSON, the form that a genesis and a plan hold."""
     values = list_train_settings(settings) | ({BUDGET_NAME: budget} if budget else {})
+    if not settings.micro_batch_size:  # so chains without it keep their ids
+        del values["micro_batch_size"]
     return json.dumps(values, sort_keys=True, separators=(",", ":"))
 
 

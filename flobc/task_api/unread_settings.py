@@ -17,7 +17,7 @@ logger = logging.getLogger(__name__)
 
 _SCHEDULE = ("warmup_rounds", "schedule", "schedule_rounds")
 """FLoBC applies these to the learning rate, so a loop has to read only that."""
-_ADDITIONS = ("momentum", "weight_decay", "clip_norm", "autocast", "warmup_rounds", "schedule")
+_ADDITIONS = ("momentum", "weight_decay", "clip_norm", "autocast", "warmup_rounds", "schedule", "micro_batch_size")
 """These are off unless somebody asks for them, also in a task's own settings."""
 
 

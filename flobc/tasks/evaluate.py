@@ -11,8 +11,9 @@ import numpy as np
 import numpy.typing as npt
 from torch import nn
 
+from flobc.data.chats import CHATS, read_chats, read_field
 from flobc.data.image_folder import list_folder, list_image_warnings
-from flobc.data.loader import describe_left_out, number_classes, read_tables
+from flobc.data.loader import describe_left_out, list_chat_files, number_classes, read_tables
 from flobc.data.schema_checks import compare_with_schema
 from flobc.data.site_results import measure_all
 from flobc.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
@@ -20,6 +21,8 @@ from flobc.data.task_uri import list_classes
 from flobc.errors import DataError
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import Examples, Splits, concatenate
+from flobc.tasks.chat_tuning import ExportedChatModel
+from flobc.tasks.export_files import read_exported_encoding
 from flobc.tasks.exported_model import ExportedModel
 from flobc.tasks.own_data import choose_metrics
 from flobc.tasks.training_overlap import Training, find_overlap
@@ -47,6 +50,8 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
 
     **Raises** DataError if the model was not trained with ``--data``, or ``data`` is not what it was trained on.
     """
+    if read_exported_encoding(model)["format"] == CHATS:
+        return _evaluate_chats(model, data, site_column)
     exported = ExportedModel(model)
     if exported.encoding["format"] == FORMAT:
         scored, sites = _score_tables(exported, data, site_column)
@@ -68,6 +73,17 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         groups = np.concatenate([_name_tested(name, splits) for name, splits in tested.items()])
         test_rows = measure_all(task, vector, test, None if sites is None else groups)
     return Results(measure_all(task, vector, scored, sites), notes, test_rows)
+
+
+def _evaluate_chats(model: Path, data: Path, site_field: str) -> Results:
+    lines = read_chats(list_chat_files(data) or [data])
+    sites = read_field(lines, site_field) if site_field else [line.file for line in lines]
+    exported = ExportedChatModel(model)
+    rows = [{"site": "all", **exported.measure([line.chat for line in lines])}]
+    for site in sorted(set(sites)) if len(set(sites)) > 1 else ():
+        chats = [line.chat for line, name in zip(lines, sites, strict=True) if name == site]
+        rows.append({"site": site, **exported.measure(chats)})
+    return Results(rows, [f"FLoBC cannot tell whether examples of {data.name} trained this model"], [])
 
 
 def _name_tested(name: str, splits: Splits) -> npt.NDArray[np.str_]:

@@ -10,7 +10,7 @@ encodes its data in another way cannot start, and an exported model says itself 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from flobc.data.chats import CHATS
 from flobc.data.loader import (
     TABLES,
     UNBALANCED,
@@ -34,6 +35,7 @@ from flobc.data.loader import (
 )
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import (
+    CHAT_KIND,
     ENCODING,
     IMAGE_MODELS,
     TABLE_MODELS,
@@ -54,7 +56,6 @@ from flobc.frameworks.pytorch.objectives import OBJECTIVES
 from flobc.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
-from flobc.protocol.genesis import ModelSpec
 from flobc.task_api.capabilities import Suggestions
 from flobc.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
 from flobc.tasks.default_training import HIDDEN, IMAGE_LEARNING_RATE, NUMBER_LEARNING_RATE, SETTINGS, suggest_training
@@ -176,17 +177,15 @@ class DataTask(TorchTask):
         if not self._options.start_from:
             return super().initial_vector(seed)
         info = self.model_info()
-        module = self._factory.build(seed=0)
+        module = self._factory.build_anew(seed=0)
         load_exported_tensors(resolve(self._options.start_from, self._source.directory), module)
         if (name := find_other_frozen(module, info)) is not None:
             raise UsageError(f"{self._options.start_from} has another {name} than its pretrained model has now.")
         return read_vector(module, info)
 
-    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write a certified model as a folder. Its tokenizer cuts texts where the training did."""
-        super().save_folder(vector, model, directory)
-        if self._pretrained is not None and has_text(self.get_encoding()):
-            self._pretrained.tokenizer.save_pretrained(directory)
+    def _find_tokenizer(self) -> Any:
+        """Return a tokenizer that cuts texts where the training does. Images keep the model's own processor."""
+        return self._pretrained.tokenizer if self._pretrained is not None and has_text(self.get_encoding()) else None
 
     def _find_pretrained(self, source: DataSource) -> PretrainedModel | None:
         with self._lock:
@@ -202,9 +201,9 @@ class DataTask(TorchTask):
     def require_gradients(self) -> None:
         """Check also that no example affects how the others are encoded. **Raises** UsageError.
 
-        A pretrained model prepares each image by itself.
+        A pretrained model prepares each image or chat by itself.
         """
-        if not (is_pretrained(self._options.model) and self.get_encoding().get("pictures")):
+        if not is_pretrained(self._options.model) or "columns" in self.get_encoding():
             require_private_encoding(self._options)
         super().require_gradients()
 
@@ -238,6 +237,8 @@ class DataTask(TorchTask):
             data_options = replace(data_options, encode_picture=pretrained.encode_picture)
         path = resolve(options.path, source.directory)
         data = load_own(path, data_options)
+        if data.encoding["format"] == CHATS:
+            raise UsageError(f"{path.name} holds chats; add kind={CHAT_KIND} to the task's name, or use --data.")
         self._choose_model(data.encoding)
         with self._lock:
             if pretrained is not None and has_text(data.encoding):
@@ -250,15 +251,24 @@ class DataTask(TorchTask):
             classes = list_classes(data.encoding)
             labels = data.splits.train.labels
             self.metrics, notes = choose_metrics(data.encoding, labels)
-            self._notes = (*data.notes, *self._set_objective(classes, labels), *notes)
-            if pretrained is not None and len(data.splits.validation) > self._validation_examples:
-                self._notes += (
-                    f"each validator scores on a sample of up to {self._validation_examples} of its examples, with "
-                    "every class (--validation-examples)",
-                )
-            if options.start_from:
-                self._notes += (f"starts from {options.start_from}; test examples on which it was trained flatter it",)
+            self._notes = (
+                *data.notes,
+                *self._set_objective(classes, labels),
+                *notes,
+                *self._describe_sampling(data.splits),
+            )
         return data.splits
+
+    def _describe_sampling(self, splits: Splits) -> Iterator[str]:
+        """Yield notes on which examples the figures come from."""
+        options = self._options
+        if is_pretrained(options.model) and len(splits.validation) > self._validation_examples:
+            yield (
+                f"each validator scores on a sample of up to {self._validation_examples} of its examples"
+                f"{'' if options.has_chats else ', with every class'} (--validation-examples)"
+            )
+        if options.start_from:
+            yield f"starts from {options.start_from}; test examples on which it was trained flatter it"
 
     def read_rows(self) -> TableRows | None:
         """Read the loaded table again, or return None for other data. Its texts are too large to keep in each node."""
@@ -356,6 +366,11 @@ def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None
     else:
         outputs = list_classes(encoding) or [encoding["label"]["name"]]
         module = pretrained.build_module(TEXTS if has_text(encoding) else IMAGES, outputs, encoding["tune"])
+    return add_encoding(module, encoding)
+
+
+def add_encoding(module: nn.Module, encoding: Mapping[str, Any]) -> nn.Module:
+    """Return the module with the frozen tensor ``encoding``."""
     module.register_buffer(ENCODING, torch.frombuffer(bytearray(format_encoding(encoding)), dtype=torch.uint8))
     return module
 

@@ -9,11 +9,14 @@ from pathlib import Path
 
 import torch
 
+from flobc.data.chats import CHATS, read_chats
 from flobc.data.image_folder import ImageFile, is_picture, list_image_warnings
-from flobc.data.loader import describe_left_out, read_tables
+from flobc.data.loader import describe_left_out, list_chat_files, read_tables
 from flobc.data.schema_checks import compare_with_schema
 from flobc.data.table_encoding import FORMAT, read_encoding
 from flobc.errors import DataError
+from flobc.tasks.chat_tuning import ExportedChatModel
+from flobc.tasks.export_files import read_exported_encoding
 from flobc.tasks.exported_model import ExportedModel
 
 logger = logging.getLogger(__name__)
@@ -33,13 +36,17 @@ class Predictions:
 
 
 def predict(model: Path, data: Path) -> Predictions:
-    """Predict the rows of tables, or images: one file, or all in a folder.
+    """Predict the rows of tables, the answers of chats, or images: one file, or all in a folder.
 
     ``model`` is a file or folder that ``flobc model export`` wrote. Columns that seem to have other codes or units than
     in training are logged as warnings.
 
     **Raises** DataError if the model does not say how its data is encoded, or ``data`` is not what it was trained on.
     """
+    if read_exported_encoding(model)["format"] == CHATS:
+        chats = [line.chat for line in read_chats(list_chat_files(data) or [data], needs_answer=False)]
+        questions = [str(chat.question[-1].get("content")) for chat in chats]
+        return Predictions({"question": questions}, "answer", list(map(ExportedChatModel(model).answer, chats)), None)
     exported = ExportedModel(model)
     if exported.encoding["format"] != FORMAT:
         files = sorted(filter(is_picture, data.rglob("*"))) if data.is_dir() else [data]

@@ -13,7 +13,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
-from flobc.data.task_uri import ALL_WEIGHTS, resolve
+from flobc.data.task_uri import ALL_WEIGHTS, parse_tuning, resolve
 from flobc.errors import UsageError
 from flobc.frameworks.huggingface import (
     ADAPTER_TUNING,
@@ -31,7 +31,6 @@ MAX_TOKENS = 256
 """Longer texts are cut, because the time and memory of attention grow with the square of the length."""
 TEXTS = "SequenceClassification"
 IMAGES = "ImageClassification"
-_RANK = 8
 _LORA_TUNING = replace(ADAPTER_TUNING, learning_rate=2e-3)
 """Twice the usual rate, because the trainers' steps are averaged instead of following each other."""
 _STEPS = 30
@@ -43,7 +42,7 @@ _TEXTS_AT_ONCE = 1024
 
 def choose_settings(tune: str) -> TrainSettings:
     """Return the training settings for ``--tune``, with a fixed number of steps like those of other own data."""
-    settings = replace(FINE_TUNING, warmup_rounds=0) if tune == ALL_WEIGHTS else _LORA_TUNING
+    settings = replace(FINE_TUNING, warmup_rounds=0) if parse_tuning(tune).method == ALL_WEIGHTS else _LORA_TUNING
     return replace(settings, epochs=None, steps=_STEPS)
 
 
@@ -64,12 +63,25 @@ class PretrainedModel:
         if not folder.is_dir() and text.startswith((".", "/")):
             raise UsageError(f"There is no folder {folder} with a pretrained model; check --model.")
 
+    def open_checkpoint(self, kind: str, options: dict[str, Any]) -> Checkpoint:
+        """Return the model's weights for a purpose, with these options of ``from_pretrained``."""
+        return Checkpoint(self._name, kind, options | self._options)
+
+    @cached_property
+    def config(self) -> Any:
+        """The model's configuration."""
+        return load_files(import_library("transformers").AutoConfig, self._name, **self._options)
+
+    @cached_property
+    def chat_tokenizer(self) -> Any:
+        """The model's tokenizer, as its authors have set it up."""
+        return load_tokenizer(self._name, **self._options)
+
     @cached_property
     def tokenizer(self) -> Any:
         """The model's tokenizer, which pads at the end and knows where FLoBC cuts texts."""
-        config = load_files(import_library("transformers").AutoConfig, self._name, **self._options)
         tokenizer = load_tokenizer(self._name, padding_side="right", **self._options)
-        positions = getattr(config, "max_position_embeddings", None) or MAX_TOKENS
+        positions = getattr(self.config, "max_position_embeddings", None) or MAX_TOKENS
         tokenizer.model_max_length = min(MAX_TOKENS, tokenizer.model_max_length, positions)
         return tokenizer
 
@@ -85,8 +97,7 @@ class PretrainedModel:
         """Options that put the size into the configuration, from which an export's image processor reads it too."""
         if not self._image_size:
             return {}
-        config = load_files(import_library("transformers").AutoConfig, self._name, **self._options)
-        own = getattr(config, "pretrained_cfg", None)
+        own = getattr(self.config, "pretrained_cfg", None)
         if own is None or own.get("fixed_input_size"):
             raise UsageError(
                 f"{self._name} sets the size of its images itself; leave out --image-size, or choose a convolutional "
@@ -128,12 +139,12 @@ class PretrainedModel:
                 "dtype": torch.float32,
                 **({"pad_token_id": self.tokenizer.pad_token_id} if kind == TEXTS else self._size_options),
             }
-            self._checkpoint = Checkpoint(self._name, kind, options | self._options)
-        module, drawn = self._checkpoint.copy_model()
-        if tune != ALL_WEIGHTS:
+            self._checkpoint = self.open_checkpoint(kind, options)
+        module, drawn = self._checkpoint.load_model()
+        if (tuning := parse_tuning(tune)).method != ALL_WEIGHTS:
             # A head with the right number of classes is loaded, but it must learn the new classes too.
             new = [*drawn, *_list_head(module)]
-            module = add_adapter(module, _build_lora(module, kind, new), new)
+            module = add_adapter(module, _build_lora(module, kind, new, tuning.rank), new)
         if kind == TEXTS:
             module.register_forward_pre_hook(drop_padding, with_kwargs=True)
         for weight in module.parameters():
@@ -151,7 +162,7 @@ def _list_head(model: Any) -> list[str]:
     return [name for name, parameter in model.named_parameters() if id(parameter) not in backbone]
 
 
-def _build_lora(model: nn.Module, kind: str, new: Sequence[str]) -> Any:
+def _build_lora(model: nn.Module, kind: str, new: Sequence[str], rank: int) -> Any:
     """Return LoRA for every linear layer and ordinary convolution that is not trained in full."""
     linear = (nn.Linear, nn.Conv2d, import_library("transformers.pytorch_utils").Conv1D)
     own = tuple(f"{name}." for name in list_own_layers(model, new))
@@ -161,7 +172,7 @@ def _build_lora(model: nn.Module, kind: str, new: Sequence[str]) -> Any:
         if type(layer) in linear and getattr(layer, "groups", 1) == 1 and not f"{name}.".startswith(own)
     ]
     task_type = "SEQ_CLS" if kind == TEXTS else None
-    return import_library("peft").LoraConfig(task_type=task_type, r=_RANK, lora_alpha=2 * _RANK, target_modules=targets)
+    return import_library("peft").LoraConfig(task_type=task_type, r=rank, lora_alpha=2 * rank, target_modules=targets)
 
 
 def arrange_batches(batches: Iterable[Batch], kind: str, per_pass: int) -> Iterator[Batch]:
@@ -183,7 +194,7 @@ def sample_evenly(examples: Examples, count: int) -> Examples:
     """
     if len(examples) <= count:
         return examples
-    labels = examples.labels
+    labels = examples.labels if examples.labels.ndim == 1 else np.zeros(len(examples))  # chats have no classes
     shuffled = np.random.RandomState(0).permutation(len(labels))  # a file may be sorted by site or by time
     by_label = shuffled[np.argsort(labels[shuffled], kind="stable")]
     rows = by_label[(2 * np.arange(count) + 1) * len(labels) // (2 * count)]

@@ -59,9 +59,10 @@ def _build_flower(text: str) -> Task:
 def _build_own(options: str) -> Task:
     parsed = parse_data_name(options)
     require_extras("torch", "data")
+    from flobc.tasks.chat_tuning import ChatTask  # noqa: PLC0415 - as above
     from flobc.tasks.own_data import DataTask  # noqa: PLC0415 - as above
 
-    return DataTask(parsed)
+    return ChatTask(parsed) if parsed.has_chats else DataTask(parsed)
 
 
 _SHIPPED: dict[str, Callable[[str], Task]] = {

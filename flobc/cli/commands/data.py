@@ -27,11 +27,12 @@ from flobc.config.value_types import expand_path, text, whole
 from flobc.data.column_statistics import compute_statistics, merge_statistics
 from flobc.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes
 from flobc.data.download import SOURCES, fetch_data_set
-from flobc.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_table
+from flobc.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_chats, split_table
 from flobc.data.mnist_files import find_image_set
 from flobc.data.partitioning import parse_scheme
 from flobc.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
 from flobc.data.table_encoding import TableEncoding, read_encoding
+from flobc.data.task_uri import CHAT_FILE
 from flobc.errors import UsageError
 from flobc.task_api.task import DataSource, Examples
 from flobc.tasks import get_task
@@ -153,13 +154,14 @@ def split(
     data_dir: Path | None,
     console: Console,
 ) -> None:
-    """Split a table, a .npz file or the training data of a task into one file per party."""
+    """Split a table, chats, a .npz file or the training data of a task into one file per party."""
     column = partition_by or ""
     path = expand_path(source)
     scheme = parse_scheme(partition or ("groups" if column else "iid"))
-    if path.suffix.lower() in TABLES:
+    if path.suffix.lower() in (*TABLES, CHAT_FILE):
         data_options = DataOptions(label, column, group_by=group_by or "")
-        manifest = split_table(path, data_options, out, parties, scheme, seed)
+        split_file = split_table if path.suffix.lower() in TABLES else split_chats
+        manifest = split_file(path, data_options, out, parties, scheme, seed)
     elif column or group_by:
         unfit = "--partition-by" if column else "--group-by"
         raise UsageError(f"{path.name} has no columns with names, so leave {unfit} out.")

@@ -333,7 +333,7 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     """Predict the label of each line of a table, or of images, with an exported model.
 
     MODEL is the exported file or folder of a model that was trained with --data. PATH is a table with the model's
-    columns, a folder of such tables, or images.
+    columns, a folder of such tables, or images. A chat model answers each line of a .jsonl file.
     """
     from flobc.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 

@@ -1,36 +1,67 @@
-"""Export certified models for other programs, with the tensor names and dtypes of the original module."""
+"""Export certified models for other programs, with the tensor names and dtypes of the original module.
+
+**Theory of operation.** A new chain rehearses its export. It moves the weights, writes them, builds or loads the model
+again with another seed, and compares outputs. A new process can differ in only one more way: in values that the task's
+code computes when it is imported. So one is started only if the model refers to such values (ADR 68).
+"""
 
 from __future__ import annotations
 
+import copy
+import logging
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
+import cloudpickle
+import numpy as np
 import torch
 from torch import Tensor, nn
 
-from flobc.data.task_uri import ENCODING
-from flobc.errors import DataError, UsageError
+from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.frameworks.pytorch.batches import Batch
+from flobc.frameworks.pytorch.determinism import AnyGenerator
+from flobc.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.frameworks.pytorch.huggingface_files import (
-    Run,
     build_probe_inputs,
+    find_tokenizer,
     has_adapter,
     is_of_transformers,
-    save_checked,
 )
 from flobc.frameworks.pytorch.keras_models import is_of_keras, unwrap_keras, wrap_keras
-from flobc.frameworks.pytorch.model_factory import ModelFactory, compute_digest, view_as_floats
+from flobc.frameworks.pytorch.model_factory import (
+    ModelBuilder,
+    ModelFactory,
+    compute_digest,
+    find_dtype,
+    read_vector,
+    view_as_floats,
+)
+from flobc.frameworks.pytorch.objectives import Objective
+from flobc.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
+from flobc.host.process_pool import ProcessPool
 from flobc.protocol.genesis import ModelSpec, place_tensors
-from flobc.task_api.task import Examples, Vector
+from flobc.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
+from flobc.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
+from flobc.user_code.references import find_references
+
+logger = logging.getLogger(__name__)
+
+_LARGE_TENSOR = 1 << 18
+"""Larger tensors wait in files while the second module is built, so that a process never holds two models."""
+_COMPUTED = (Tensor, nn.Module, np.ndarray, np.generic, list, dict, set, frozenset, AnyGenerator)
 
 
-def restore_module(factory: ModelFactory, spec: ModelSpec, vector: Vector) -> nn.Module:
-    """Build the task's module and return it with the values of the chain's model, ``vector``.
+def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
+    """Return a newly built module with the values of the chain's model, ``vector``.
 
     **Raises** UsageError if a tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
     """
-    module = factory.build(seed=0, dry_run=lambda lazy: _size_layers(lazy, spec))
     tensors = {name: tensor for name, tensor in module.state_dict(keep_vars=True).items() if isinstance(tensor, Tensor)}
-    for tensor in spec.tensors:
+    for tensor in (each for each in spec.tensors if not each.name.startswith(FILE_PREFIX)):
         if tensor.name not in tensors:
             raise UsageError(f"This model lacks the tensor {tensor.name} of the chain's model; use the chain's model.")
         if tensor.kind == "frozen" and compute_digest(tensors[tensor.name]) != tensor.digest:
@@ -51,46 +82,198 @@ def restore_module(factory: ModelFactory, spec: ModelSpec, vector: Vector) -> nn
 
 
 class ExportMixin:
-    """The methods of ``ExportableTask``, for a task whose ``_factory`` builds its model."""
+    """The methods of ``ExportableTask`` and ``RehearsingTask``, for a task whose ``_factory`` builds its model."""
 
+    name: str
+    build_model: ModelBuilder
+    load_splits: Callable[[DataSource], Splits]
+    tokenizer: Any
     _factory: ModelFactory
+    _objective: Objective
+    _is_rehearsed = False
+
+    def model_info(self) -> ModelInfo:
+        """Return the module's tensors."""
+        raise NotImplementedError
 
     def _load_few(self) -> Examples:
         raise NotImplementedError
 
-    def _run_few(self, module: nn.Module) -> Any:
+    def _open_few(self, few: Examples, dtype: torch.dtype = torch.float32) -> Batch:
         raise NotImplementedError
 
+    def _find_tokenizer(self) -> Any:
+        return find_tokenizer(self.build_model, self.load_splits) if self.tokenizer is None else self.tokenizer
+
+    def _digest_files(self, module: nn.Module) -> tuple[tuple[str, bytes], ...]:
+        if not is_of_transformers(module):
+            return ()
+        tokenizer = self._find_tokenizer()
+        with self._explaining_export():
+            return digest_files(module, tokenizer)
+
     def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
-        """Return a certified model as a module of ``build_model``, in evaluation mode."""
-        module: nn.Module = unwrap_keras(restore_module(self._factory, model, vector))
+        """Return a certified model as a module of ``build_model``, in evaluation mode. It shares no memory."""
+        built = self._factory.build_anew(0, partial(_size_layers, spec=model))
+        module: nn.Module = unwrap_keras(restore_module(built, model, vector))
         return module
+
+    def _restore_shared(self, vector: Vector, model: ModelSpec) -> nn.Module:
+        return restore_module(self._factory.build(0, partial(_size_layers, spec=model)), model, vector)
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
-        return encode_module(self.restore_model(vector, model))
+        return encode_module(unwrap_keras(self._restore_shared(vector, model)))
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
 
-        **Raises** UsageError if a model of transformers has other outputs after it was loaded from the folder.
+        **Raises** UsageError if a model of transformers has other outputs after it was loaded from the folder, or if
+        its tokenizer or adapter configuration is not the chain's.
         """
-        module = self.restore_model(vector, model)
+        module = self._restore_shared(vector, model)
         if not is_of_transformers(module):
-            _save_other(module, directory)
+            _save_other(unwrap_keras(module), directory)
             return
-        if ENCODING in dict(module.named_buffers(recurse=False)):
-            delattr(module, ENCODING)  # transformers would report it as unknown; the manifest has it
-        save_checked(module, lambda: self._factory.build(seed=0), self._choose_run(module), directory)
+        run = self._choose_run(module)
+        with self._explaining_export():
+            expected = observe(module, run)
+            saved = self._save_model(module, directory)
+            del module
+            self._factory.release()
+            check_folder(saved, run, expected)
+        if (name := find_other_file(directory, model)) is not None:
+            raise UsageError(describe_other_file(name))
+
+    def _save_model(self, module: nn.Module, directory: Path) -> SavedModel:
+        return save_model(module, directory, self._find_tokenizer(), partial(self._factory.build, 0))
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Export a model with moved weights, load it, and compare outputs. Warn of constants that no file holds.
+
+        **Raises** UsageError if the model's library cannot load it, or another process builds another model.
+        """
+        builder = getattr(self.build_model, "func", self.build_model)
+        is_shipped = getattr(builder, "__module__", "").startswith("flobc.tasks.") and not list_model_files(model)
+        if self._is_rehearsed or is_shipped:  # FLoBC's tests cover its own models, but not every pretrained one
+            return
+        info = self.model_info()  # also because the factory's first module must not be changed
+        module = self._factory.build(seed=0)
+        try:
+            run = self._choose_run(module)
+            expected = observe(move_weights(module), run)
+        except Exception as error:  # a proposer has no data, and the first training explains a model that fails
+            logger.info("The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
+            return
+        computed = _list_computed(self.build_model) if build_task else []
+        job = (model, read_vector(module, info), run, expected) if computed else ()
+        with tempfile.TemporaryDirectory() as folder, self._explaining_export():
+            if is_of_transformers(module):
+                check = partial(check_folder, self._save_model(module, Path(folder)))
+            else:
+                check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
+            del module
+            self._factory.release()
+            check(run, expected)
+        if computed:
+            self._factory.release()
+            self._check_in_new_process(build_task, job, computed)
+        self._is_rehearsed = True
+
+    def _check_tensors(self, stored: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
+        """Warn if a module with another seed has other outputs after it has loaded the ``stored`` state dict."""
+        module = self._factory.build(CHECK_SEED)
+        state = module.state_dict()
+        difference: str | None = "it has other tensors"
+        with suppress(KeyError, RuntimeError):
+            for name, value in stored.items():
+                tensor = torch.load(value, weights_only=True) if isinstance(value, Path) else value
+                if not torch.equal(state[name], tensor):  # an expanded tensor cannot be written to
+                    state[name].copy_(tensor)
+            difference = expected.describe_difference(observe(module, run))
+        if difference:
+            logger.warning(
+                "An export of %s will be incomplete: if a new module loads it, %s. Keep random constants in the state "
+                "dict with register_buffer, or draw them with a fixed seed.",
+                *(self.name, difference),
+            )
+
+    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...], computed: list[str]) -> None:
+        try:
+            with ProcessPool(1) as pool:
+                difference = pool.call(_compare_rebuilt, cloudpickle.dumps(build_task), cloudpickle.dumps(job))
+        except Exception as error:  # the user's own code may raise anything
+            logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
+            return
+        if difference:
+            raise UsageError(
+                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Check that "
+                f"these are the same at each import: {', '.join(computed[:6])}."
+            )
+
+    @contextmanager
+    def _explaining_export(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise DataError(f"Cannot write the model of {self.name} ({error}); free disk space.") from error
+        except Exception as error:  # the model's library may raise anything
+            reason = str(error) if isinstance(error, FlobcError) else f"saving it fails ({describe_origin(error)})"
+            raise UsageError(
+                f"The model of {self.name} cannot be exported: {reason}. Change the model or its adapter, or wrap it "
+                "in a torch module of your own, whose export is a plain file of all tensors."
+            ) from error
 
     def _choose_run(self, module: nn.Module) -> Run:
-        """Return how to compute outputs: from the task's examples, or from random inputs if it has none here."""
+        """Return how to compute outputs: from the task's examples, or else from random ones. **Raises** DataError."""
         try:
-            self._load_few()
+            batch = self._open_few(self._load_few(), find_dtype(module))
         except DataError:
-            inputs = build_probe_inputs(module)
-            return lambda loaded: loaded(**inputs)
-        return self._run_few
+            if not is_of_transformers(module):
+                raise
+            return partial(_run, Batch(build_probe_inputs(module), torch.empty(0)), False)
+        return partial(_run, batch, self._objective.feeds_labels)
+
+
+def _run(batch: Batch, feeds_labels: bool, module: nn.Module) -> Any:
+    """Return a module's outputs. It gets a copy of the batch, because some modules write to their inputs."""
+    return copy.deepcopy(batch).feed(module, feeds_labels)
+
+
+def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
+    stored: dict[str, Any] = {name: each for name, each in module.state_dict().items() if isinstance(each, Tensor)}
+    for index, (name, tensor) in enumerate(stored.items()):
+        if tensor.numel() > _LARGE_TENSOR:
+            stored[name] = folder / str(index)
+            torch.save(tensor, stored[name])
+        else:
+            stored[name] = tensor.clone()  # a view would keep a mapped checkpoint in memory
+    return stored
+
+
+def _list_computed(builder: ModelBuilder) -> list[str]:
+    """Return the names in a model's code whose values may differ between processes. Hashes of texts do."""
+    references = find_references(builder)
+    names = {
+        name
+        for name, value in references.values
+        if any(isinstance(each, _COMPUTED) for each in (value if isinstance(value, tuple) else [value]))
+    }
+    return sorted(names | (references.names & {"hash", "set", "frozenset"}))
+
+
+def _compare_rebuilt(build_task: bytes, job: bytes) -> str | None:
+    """In a new process, return how the task's model differs from the expected one."""
+    task = cloudpickle.loads(build_task)()
+    with suppress(DataError):
+        task._load_few()  # a builder may use what the loader has found
+    model, vector, run, expected = cloudpickle.loads(job)  # only now, because it may hold classes of the task's code
+    module = task._factory.build(seed=0)
+    try:
+        restore_module(module, model, vector)
+    except UsageError as error:
+        return "t" + str(error).partition(";")[0][1:]
+    return cast(Behaviour, expected).describe_difference(observe(module, run))
 
 
 def _size_layers(module: nn.Module, spec: ModelSpec) -> None:

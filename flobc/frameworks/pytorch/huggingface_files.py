@@ -1,43 +1,23 @@
-"""Read and write the folders of the libraries transformers and peft.
-
-**Theory of operation.** An exported folder holds the base model, its tokenizer or image processor, and the adapter if
-there is one. So transformers loads it without a model hub. The adapter also names its base, for programs that load the
-base themselves. Each of these two ways can give another model than the chain's, for example if the loader draws a
-tensor at random. So the export loads the folder in both ways and compares the outputs.
-"""
+"""Read the models, tokenizers and processors of the library transformers."""
 
 from __future__ import annotations
 
 import importlib
 import sys
-import tempfile
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.errors import DataError, UsageError
 from flobc.extras import explaining_missing_extras, require_extras
-from flobc.frameworks.pytorch.determinism import own_randomness
-from flobc.frameworks.pytorch.objectives import find_scores
+from flobc.user_code.references import find_references
 
 REVISION = "base_model_revision"
 """The field of a model's configuration in which FLoBC records the commit of the pretrained model."""
-_CHANGING_BASE = ("pissa", "olora", "corda", "lora_ga")
-"""Initialisations of LoRA that subtract the first adapter from the base model."""
-_CHECK_SEED = 0xC4EC
-"""Any seed but that of the chain's modules, so that the check notices tensors that the loader draws."""
-_TOLERANCE = 1e-3
-_HALF_TOLERANCE = 0.05
-"""The share of the outputs' norm that rounding can explain, with float32 and with 16 bits."""
-_ADVICE = "Export a .safetensors file instead, which holds all tensors."
-
-Run = Callable[[nn.Module], Any]
-"""A function that returns a module's outputs for a few examples."""
 
 
 @explaining_missing_extras()
@@ -126,117 +106,42 @@ def is_of_transformers(module: Any) -> bool:
 
 
 def build_probe_inputs(model: Any) -> Mapping[str, Tensor]:
-    """Return inputs for a model of transformers, for parties without data. **Raises** UsageError for other inputs."""
-    generator = torch.Generator().manual_seed(_CHECK_SEED)
+    """Return inputs for a model of transformers, for parties without data. **Raises** DataError for other inputs."""
+    generator = torch.Generator().manual_seed(0)
     config = model.config
     if model.main_input_name == "pixel_values":
         size = getattr(config, "image_size", 224)
         sides = (size, size) if isinstance(size, int) else size
         return {"pixel_values": torch.randn(2, getattr(config, "num_channels", 3), *sides, generator=generator)}
     if model.main_input_name == "input_ids":
-        tokens = torch.randint(model.get_input_embeddings().num_embeddings, (1, 4), generator=generator)
+        tokens = torch.randint(config.get_text_config().vocab_size, (1, 4), generator=generator)
         if not config.is_encoder_decoder:
             return {"input_ids": tokens}
         tokens[:, -1] = config.eos_token_id  # classifiers of this kind read the end of the text
         return {"input_ids": tokens, "decoder_input_ids": tokens}
-    raise UsageError(f"The export must be checked with a few examples, but the task finds none here. {_ADVICE}")
+    raise DataError(
+        "The export must be checked with a few examples, but the task finds none here. Export a .safetensors file "
+        "instead, which holds all tensors."
+    )
 
 
-def save_checked(module: Any, build_first: Callable[[], nn.Module], run: Run, directory: Path) -> None:
-    """Write a model of transformers as a folder, and check that it loads as the same model. This uses up ``module``.
+def find_tokenizer(*functions: Any) -> Any:
+    """Return the tokenizer or processor that a task's functions refer to, or None if they refer to none.
 
-    ``build_first`` returns the untrained module. **Raises** UsageError if the loaded model has other outputs.
+    **Raises** UsageError if they use several, or change one that they keep to themselves.
     """
-    with quietly(), torch.no_grad():
-        expected = _compute_outputs(module, run)
-        adapter = module.active_peft_config if has_adapter(module) else None
-        base = module if adapter is None else _save_adapter(module, build_first, directory)
-        name = base.name_or_path
-        revision = getattr(base.config, REVISION, None)
-        # transformers cannot load prompts, so only peft reads such a folder
-        is_whole = adapter is None or not adapter.is_prompt_learning
-        if is_whole:
-            base.save_pretrained(directory)
-            _compare(lambda: load_checkpoint(type(base), str(directory)), run, expected, "the folder")
-        if adapter is not None and (name or not is_whole):
-            _compare(lambda: _load_with_peft(base, directory), run, expected, f"the adapter on its base {name}")
-        _save_preprocessor(base, directory)
-    _write_usage(directory / "README.md", name, revision, has_adapter=adapter is not None)
-
-
-def _save_adapter(module: Any, build_first: Callable[[], Any], directory: Path) -> Any:
-    """Write the adapter, and return the base model to which it belongs."""
-    adapter = module.active_peft_config
-    if not str(getattr(adapter, "init_lora_weights", "")).lower().startswith(_CHANGING_BASE):
-        module.save_pretrained(directory)
-        return module.get_base_model() if adapter.is_prompt_learning else module.unload()
-    # peft subtracts the first adapter from the trained one. The result is plain LoRA for the unchanged base.
-    first = build_first()
-    first.active_peft_config.init_lora_weights = True
-    with tempfile.TemporaryDirectory() as folder:
-        first.save_pretrained(folder)
-        module.save_pretrained(directory, path_initial_model_for_weight_conversion=folder)
-    return first.merge_and_unload()
-
-
-def _load_with_peft(base: Any, directory: Path) -> tuple[Any, list[str]]:
-    """Return the adapter on the base that it names, and the drawn tensors that the adapter does not replace."""
-    options = {"config": base.config, "revision": getattr(base.config, REVISION, None), "dtype": base.dtype}
-    loaded, drawn = load_checkpoint(type(base), base.name_or_path, ignore_mismatched_sizes=True, **options)
-    adapted = import_library("peft").PeftModel.from_pretrained(loaded, directory)
-    saved = getattr(adapted.active_peft_config, "modules_to_save", None) or ()
-    return adapted, [name for name in drawn if not any(f"{each}." in name for each in saved)]
-
-
-def _compute_outputs(module: nn.Module, run: Run) -> Tensor:
-    with own_randomness(_CHECK_SEED):
-        outputs = run(module.eval())
-    tensors = [each for each in outputs.values() if isinstance(each, Tensor)] if isinstance(outputs, Mapping) else []
-    return torch.cat([each.reshape(-1) for each in tensors or [find_scores(outputs)]])
-
-
-def _compare(load: Callable[[], tuple[Any, list[str]]], run: Run, expected: Tensor, what: str) -> None:
-    """Check that the model that ``load`` returns has the ``expected`` outputs. **Raises** UsageError."""
-    try:
-        with own_randomness(_CHECK_SEED):
-            loaded, drawn = load()
-        found = _compute_outputs(loaded, run)
-        distance = float((found.double() - expected.double()).norm() / expected.double().norm().clamp(min=1e-12))
-    except Exception as error:  # the library, or the user's own model, may raise anything
-        reason = str(error) if isinstance(error, FlobcError) else describe_origin(error)
-        raise UsageError(f"Nothing was exported, because {what} does not load ({reason}). {_ADVICE}") from error
-    is_half = any(each.dtype in (torch.float16, torch.bfloat16) for each in loaded.parameters())
-    if not distance <= (_HALF_TOLERANCE if is_half else _TOLERANCE):
-        cause = f"; the loader draws {', '.join(drawn[:4])} at random" if drawn else ""
+    library = import_library("transformers")
+    references = find_references(*functions)
+    # By module first, because importing the classes of processors takes a second.
+    values = [value for _, value in references.values if type(value).__module__.startswith("transformers.")]
+    found = [each for each in values if isinstance(each, library.PreTrainedTokenizerBase)]
+    found = [
+        each for each in values if "Processor" in type(each).__name__ and hasattr(each, "save_pretrained")
+    ] or found
+    is_changed = references.names & {"add_tokens", "add_special_tokens", "chat_template", "train_new_from_iterator"}
+    if len(found) > 1 or (is_changed and not found):
         raise UsageError(
-            f"Nothing was exported, because the outputs of {what} differ from those of the chain's model by "
-            f"{distance:.1%}{cause}. {_ADVICE}"
+            "The task changes a tokenizer inside a function, or uses several, so an export might get the wrong one; "
+            "pass the model's tokenizer to the task as tokenizer=."
         )
-
-
-def _save_preprocessor(base: Any, directory: Path) -> None:
-    """Copy the tokenizer, image processor or processor of the pretrained model, if it has one."""
-    if not base.name_or_path:
-        return
-    options = {"revision": getattr(base.config, REVISION, None)}
-    try:
-        if base.main_input_name == "input_ids":
-            preprocessor = load_tokenizer(base.name_or_path, **options)
-        elif base.main_input_name == "pixel_values":
-            preprocessor = load_image_processor(base.name_or_path, **options)
-        else:
-            preprocessor = load_files(import_library("transformers").AutoProcessor, base.name_or_path, **options)
-    except UsageError:
-        return  # such a task prepares its inputs with its own code
-    preprocessor.save_pretrained(directory)
-
-
-def _write_usage(path: Path, name: str, revision: str | None, *, has_adapter: bool) -> None:
-    """Write the metadata of the model card, and its section about the base model."""
-    is_on_hub = revision is not None
-    metadata = ["---", "library_name: transformers", *[f"base_model: {name}"] * is_on_hub, "tags: [flobc]", "---"]
-    origin = f"`{name}`{f' at revision `{revision}`' if is_on_hub else ''}" if name else "built by the task's code"
-    trained = "An adapter of peft was trained." if has_adapter else "There is no adapter."
-    text = f"## Base model\n\nThe base model is {origin}. {trained} The export loaded this folder and compared its "
-    text += "outputs with those of the chain's model."
-    path.write_text("\n".join(metadata) + f"\n\n{text}\n", encoding="utf-8")
+    return found[0] if found else None

@@ -11,6 +11,7 @@ recorded contents back into the same objects, so that all references stay valid.
 from __future__ import annotations
 
 import copy
+import gc
 import itertools
 import re
 import sys
@@ -19,7 +20,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from operator import is_
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
@@ -30,18 +31,24 @@ from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness
 from flobc.frameworks.pytorch.keras_models import KerasModule, is_of_keras, wrap_keras
 from flobc.frameworks.pytorch.running_statistics import list_statistics
+from flobc.host.process_memory import release_freed_memory
 from flobc.privacy.default_generators import seed_generator, separate_seed
 from flobc.task_api.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
+from flobc.user_code.references import list_enclosed
 
 ModelBuilder = Callable[[], nn.Module]
 DryRun = Callable[[nn.Module], object]
 """A function that calls a module once with examples, so that lazy layers get their sizes."""
 _POSITIONS = re.compile(r"position_emb|embed_positions|pos_emb|\bwpe\b|token_type|relative_attention")
 """Embeddings with these names have a row for each place in a text or image, not for each word."""
+_LARGE_BASE = 1 << 22
+"""With fewer frozen numbers, a copy takes at most 16 MiB, which hardly shows beside torch."""
 
 
 class ModelFactory:
-    """Builds modules whose initial values depend only on the seed, and which share no tensors.
+    """Builds modules whose initial values depend only on the seed, and which share no trained tensors.
+
+    A model with a large frozen base is built once for the seed 0. Its copies share the frozen parameters.
 
     Some builders return the same module each time. From the second call on, ``build`` then returns copies of it.
     Callers must therefore not change the module that the first call returned.
@@ -53,19 +60,55 @@ class ModelFactory:
         self._dry_run = dry_run
         self._first: weakref.ref[nn.Module] | None = None
         self._pattern: nn.Module | None = None
+        self._base: nn.Module | None = None
+        self._may_share = True
+        self._is_large = False
 
     def build(self, seed: int, dry_run: DryRun | None = None) -> nn.Module:
+        """Return a module like :meth:`build_anew`, whose frozen parameters the caller must not write to."""
+        base = self._base
+        if seed or base is None:
+            base = self.build_anew(seed, dry_run, shares=self._may_share and self._is_large)
+            self._may_share = self._may_share and self._is_large and _can_copy(base)
+            if seed or not self._may_share:
+                return base
+            self._base = base
+        copied: nn.Module = copy_sharing_frozen(base)
+        return copied
+
+    def release(self) -> None:
+        """Free the frozen base, unless modules still use it. The next module is built anew."""
+        self._base = None
+        if self._is_large:
+            free_modules()
+
+    def stop_sharing(self, written: Collection[str]) -> None:
+        """Build each module anew from now on, if a shared parameter is among the tensors that training has written."""
+        if self._base is not None and any(name in written for name, _ in self._base.named_parameters()):
+            self._may_share = False
+            self._base = None
+
+    def build_anew(self, seed: int, dry_run: DryRun | None = None, *, shares: bool = False) -> nn.Module:
         """Build a module. ``dry_run`` replaces the default way to size lazy layers.
+
+        ``shares``: whether the copy of a builder's only module may share its frozen parameters.
 
         **Raises** UsageError if the builder fails or does not return a module.
         """
-        return wrap_keras(self._build(seed, dry_run))
+        self.release()
+        module = wrap_keras(self._build(seed, dry_run, shares=shares))
+        self._is_large = has_large_base(module)
+        for layer in module.modules():
+            # On some CPUs, bitsandbytes would repack its frozen weights in the first evaluation, for inference only.
+            if hasattr(layer, "support_avx512bf16_for_cpu"):
+                cast(Any, layer).support_avx512bf16_for_cpu = False
+        return module
 
-    def _build(self, seed: int, dry_run: DryRun | None) -> nn.Module:
+    def _build(self, seed: int, dry_run: DryRun | None, *, shares: bool) -> nn.Module:
         # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
         with own_randomness(seed), one_thread():
             if self._pattern is not None:
-                return self._copy(self._pattern)
+                return self._copy(self._pattern, shares=shares)
             try:
                 module: object = self._builder()
             except FlobcError:
@@ -84,17 +127,48 @@ class ModelFactory:
                 self._first = weakref.ref(module)
             elif self._first() is module:
                 self._pattern = module  # the builder returns the same module each time
-                return self._copy(module)
+                return self._copy(module, shares=shares)
         return module
 
-    def _copy(self, module: nn.Module) -> nn.Module:
+    def _copy(self, module: nn.Module, *, shares: bool) -> nn.Module:
         try:
-            return copy.deepcopy(module)
+            return cast(nn.Module, copy_sharing_frozen(module)) if shares else copy.deepcopy(module)
         except Exception as error:  # as above
             raise UsageError(
                 f"The model of {self._name} cannot be copied ({describe_origin(error)}). The function that builds it "
                 "returns the same module each time; let it build a new one in each call."
             ) from error
+
+
+def has_large_base(module: nn.Module) -> bool:
+    """Return whether a module has so many frozen parameters that a second copy of them matters."""
+    return sum(each.numel() for each in module.parameters() if not each.requires_grad) >= _LARGE_BASE
+
+
+def free_modules() -> None:
+    """Return the memory of unused modules to the system. Many refer to themselves, and would stay until much later."""
+    gc.collect()
+    release_freed_memory()
+
+
+def copy_sharing_frozen(module: Any) -> Any:
+    """Return a copy of a module whose frozen parameters are new objects with the same memory."""
+    return copy.deepcopy(module, {id(each): copy.copy(each) for each in module.parameters() if not each.requires_grad})
+
+
+def _can_copy(module: nn.Module) -> bool:
+    """Return whether copies are cheap and independent. Keras keeps its weights in objects of its own."""
+    if 2 * sum(each.numel() for each in module.parameters() if each.requires_grad) >= sum(
+        each.numel() for each in module.parameters()
+    ):
+        return False  # the original's trained weights would cost more than sharing saves
+    if isinstance(module, KerasModule) or ModuleState(module, module.parameters()).has_bound_closure():
+        return False
+    try:
+        copy_sharing_frozen(module)
+    except Exception:  # the user's own objects may raise anything; the builder is then called for each module
+        return False
+    return True
 
 
 def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInfo:
@@ -246,6 +320,16 @@ class ModuleState:
                     tensor.copy_(contents)
         for array, values in self._arrays:
             np.copyto(array, values)
+        self.seed_generators(seed)
+
+    def has_bound_closure(self) -> bool:
+        """Return whether a function, such as a hook, encloses a part of the module. Its copy would use the original."""
+        functions = (each for each in self._known.values() if isinstance(each, types.FunctionType))
+        enclosed = (value for function in functions for _, value in list_enclosed(function))
+        return any(id(getattr(value, "__self__", value)) in self._known for value in enclosed)
+
+    def seed_generators(self, seed: int) -> None:
+        """Seed the generators that the module owns."""
         for index, generator in enumerate(self._generators):
             seed_generator(generator, separate_seed(seed, f"module/{index}"))
 

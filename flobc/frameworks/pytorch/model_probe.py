@@ -75,8 +75,11 @@ def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
     slot = GeneratorSlot()
     seed_dropout(module, slot)
     candidates = list_candidates(module)
-    # Digests of copies, because torch refuses to resize a tensor whose memory numpy has seen.
-    before = {name: (tensor.shape, compute_digest(tensor.clone())) for name, tensor in candidates.items()}
+    # Buffers are copied, because torch refuses to resize a tensor whose memory numpy has seen.
+    before = {
+        name: (tensor.shape, compute_digest(tensor if isinstance(tensor, nn.Parameter) else tensor.clone()))
+        for name, tensor in candidates.items()
+    }
     module.train()
     marks = list_marks(module)
     kept = module.state_dict(keep_vars=True)
@@ -143,6 +146,7 @@ def list_marks(module: nn.Module) -> dict[str, Tensor]:
         if isinstance(tensor, Tensor)
         and not (tensor.is_floating_point() or tensor.is_complex())
         and name.rpartition(".")[2] != "num_batches_tracked"
+        and not (isinstance(tensor, nn.Parameter) and tensor.dim() > 1)  # quantized weights
     }
 
 

@@ -141,6 +141,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             the module's weights. A ``LightningModule`` needs none.
         inferer: Computes the outputs for validation and test, from a batch of inputs and the module. MONAI's
             ``SlidingWindowInferer`` is one.
+        tokenizer: The tokenizer or processor of a model of transformers, which is certified and exported with it. The
+            default is the one that the task's functions refer to, or else that of the pretrained model.
 
     **Raises** UsageError if ``loss`` is no loss, or a metric is no metric. The first use of the model raises UsageError
     or DataError if its outputs or the labels do not fit the loss.
@@ -169,6 +171,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     metrics: Metrics = ()
     train_model: TrainModel | None = None
     inferer: Inferer | None = None
+    tokenizer: Any = None
 
     def __post_init__(self) -> None:
         self.metrics = name_metrics(self.metrics)
@@ -218,7 +221,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 candidates = bool(list_candidates(module))
                 tried = candidates or bool(list_marks(module))
                 moving = self._find_moving(required=candidates and self._is_described) if tried else frozenset()
-                info = describe_module(module, moving)
+                module = self._factory.build(seed=0) if moving else module  # the trial may have changed shared tensors
+                info = replace(describe_module(module, moving), files=self._digest_files(module))
                 if self.train_model is None and self._module_loop is fit_lightning:
                     info = replace(info, learning_rate=find_learning_rate(self._factory.build(seed=0)))
                 self._info = info
@@ -242,6 +246,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         module = self._factory.build(seed)
         if find_other_frozen(module, info) is not None:
             logger.info("%s has random frozen tensors, so its first model is the same for all seeds.", self.name)
+            del module  # or the process would hold two bases
             module = self._factory.build(seed=0)
         return read_vector(module, info)
 
@@ -338,6 +343,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     def _open_few(self, few: Examples, dtype: torch.dtype = torch.float32) -> Batch:
         """Return a batch for a trial step. A dataset's examples may be too large for more than a batch of training."""
         size = self.default_settings.batch_size if isinstance(few, DatasetExamples) else len(few)
+        size = min(size, self.default_settings.micro_batch_size or size)
         return next(self._open(few[:size], torch.device("cpu"), dtype, seed=0).split(size))
 
     def _validate_labels(self, part: str, labels: Tensor) -> None:
@@ -519,7 +525,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     def _split(self, examples: Examples, replica: FlatModule, *, for_statistics: bool) -> Iterator[Batch]:
         """Yield the batches of an evaluation."""
         source = self._open(examples, replica.flat.device, replica.dtype)
-        size = self.default_settings.batch_size
+        size = self.default_settings.micro_batch_size or self.default_settings.batch_size
         if not isinstance(source, DatasetBatches):
             return split_for_statistics(source) if for_statistics else split_for_evaluation(source, replica.size, size)
         if for_statistics:
@@ -559,7 +565,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         results = None
         # Clipping the gradient of a stack would use one norm for all its models together.
         plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
-        if len(vectors) > 1 and plain and all(map(self.prefers_many, shards)):
+        if len(vectors) > 1 and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
             public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
             results = self._ensemble().train_many(vectors, shards, settings, public, self._objective.loss)
         if results is None:
@@ -676,6 +682,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             return loss
 
         traits = probe(lambda: self._factory.build(seed=0), compute_loss)
+        self._factory.stop_sharing(traits.moving)
         if traits.set_up is not None:
             raise UsageError(
                 f"The model of {self.name} sets {traits.set_up} when it sees its first batch. It would do so again in "
@@ -694,11 +701,6 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         if self._few is None:
             raise DataError(f"The data of {self.name} is empty; check the loader.")
         return self._few
-
-    def _run_few(self, module: nn.Module) -> Any:
-        """Return a module's outputs for a few examples. **Raises** DataError if the task finds no data."""
-        batch = self._open_few(self._load_few(), find_dtype(module))
-        return batch.feed(module, self._objective.feeds_labels)
 
     def _size_layers(self, module: nn.Module) -> None:
         """Run the module on a few examples, so that lazy layers get their sizes. **Raises** DataError."""

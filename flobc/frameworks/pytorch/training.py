@@ -15,9 +15,10 @@ from torch import Tensor
 from torch.optim.adam import adam
 from torch.optim.adamw import adamw
 
+from flobc.errors import UsageError
 from flobc.frameworks.pytorch.batches import Batch
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.frameworks.pytorch.library_losses import GivenLoss, weigh_batch
+from flobc.frameworks.pytorch.library_losses import GivenLoss, get_given, weigh_batch
 from flobc.frameworks.pytorch.nested_labels import Labels
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.frameworks.pytorch.predictions import count_correct
@@ -119,6 +120,21 @@ class LocalTraining:
         """Take one optimizer step."""
         replica = self._replica
         settings = self._settings
+        is_split = 0 < settings.micro_batch_size < len(batch)
+        loss = self._accumulate(batch) if is_split else self._differentiate(batch)[0]
+        with torch.no_grad():
+            if settings.clip_norm:
+                self._clip()
+            if settings.proximal_mu:
+                self._add_proximal_gradient()
+            self._optimizer.step()
+            self._loss += loss.double() * len(batch)
+        replica.round_weights()
+        self._seen += len(batch)
+
+    def _differentiate(self, batch: Batch, *, is_part: bool = False) -> tuple[Tensor, float]:
+        """Write the gradient to the replica. Return the loss, and its weight if the batch ``is_part`` of a step."""
+        replica = self._replica
         with replica.drawing():  # keep this block short, because other trainings that draw random numbers wait for it
             with self._autocast():
                 outputs = batch.feed(replica.module, self._objective.feeds_labels)
@@ -129,14 +145,23 @@ class LocalTraining:
             replica.differentiate(loss)
         with torch.no_grad():
             replica.collect()
-            if settings.clip_norm:
-                self._clip()
-            if settings.proximal_mu:
-                self._add_proximal_gradient()
-            self._optimizer.step()
-            self._loss += loss.double() * len(batch)
-        replica.round_weights()
-        self._seen += len(batch)
+        return loss.detach(), weigh_batch(self._objective, outputs, batch.labels)[0] if is_part else 1
+
+    def _accumulate(self, batch: Batch) -> Tensor:
+        """Compute a batch's gradient and loss in parts. Each counts by its labels, so a long answer counts more."""
+        gradient = torch.zeros_like(self._replica.gradient)
+        total = torch.zeros_like(self._loss)
+        weights = 0.0
+        for part in _split_batch(batch, self._settings.micro_batch_size):
+            loss, weight = self._differentiate(part, is_part=True)
+            if weight:
+                gradient.add_(self._replica.gradient, alpha=weight)
+                total += loss.double() * weight
+                weights += weight
+        given = get_given(self._objective)
+        divisor = 1 if given.is_sum or given.options.get("reduction") == "sum" else weights or 1
+        torch.div(gradient, divisor, out=self._replica.gradient)
+        return total / divisor
 
     def _autocast(self) -> Any:
         if self._settings.autocast == "none":
@@ -152,6 +177,16 @@ class LocalTraining:
         mu = self._settings.proximal_mu
         for parameter, gradient, anchor in zip(self._weights, self._gradients, self._anchors, strict=True):
             gradient.add_(parameter - anchor, alpha=mu)
+
+
+def _split_batch(batch: Batch, size: int) -> Iterable[Batch]:
+    inputs = batch.inputs.values() if isinstance(batch.inputs, dict) else [batch.inputs]
+    if not all(isinstance(each, Tensor) and each.shape[:1] == (len(batch),) for each in (*inputs, batch.labels)):
+        raise UsageError(
+            "micro_batch_size needs inputs and labels that are tensors with a row for each example; leave it out, or "
+            "accumulate gradients in a training loop of your own."
+        )
+    return batch.split(size)
 
 
 def compute_means(

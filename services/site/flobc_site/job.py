@@ -28,7 +28,7 @@ from flobc.errors import DataError, FlobcError, describe_origin
 from flobc.frameworks.pytorch.device import set_device
 from flobc.host.process_memory import collecting_rarely
 from flobc.preparation.data_shards import find_source
-from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
+from flobc.preparation.genesis_builder import compute_first_model, rehearse_export, validate_same_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.encoding import decode
 from flobc.results.figures import SiteFigures
@@ -172,6 +172,8 @@ class Job:
         splits = self._splits
         with self._examining("training"):
             validate_same_model(task, self._genesis)
+            source = find_source(self.find_data(TRAIN), self._proposal.seed)
+            rehearse_export(task, self._genesis.task, self._genesis.model, source)
         with self._examining("model"):
             first = self._first
         with self._examining("training"):

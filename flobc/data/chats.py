@@ -1,0 +1,110 @@
+"""Read chats from JSON lines, in the formats of the library trl."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.errors import DataError
+
+CHATS = "flobc-chats-1"
+"""Format of the encoding of chats. It has no fields of its own, so it reveals nothing of the data."""
+_ROLES = ("system", "developer", "user", "assistant", "tool")
+_EXAMPLE = '{"messages": [{"role": "user", "content": "..."}, {"role": "assistant", "content": "..."}]}'
+
+
+@dataclass(frozen=True)
+class Chat:
+    """The ``messages`` of a chat, and the indices of the ``answers`` to learn.
+
+    A chat that ``is_plain`` is a prompt and its completion, without a template. ``options`` are for the template.
+    """
+
+    messages: Sequence[Mapping[str, Any]]
+    answers: Sequence[int]
+    is_plain: bool
+    options: Mapping[str, Any]
+
+    @property
+    def question(self) -> Sequence[Mapping[str, Any]]:
+        """The messages without the answer at their end, if there is one."""
+        return self.messages[:-1] if self.messages[1:] and self.messages[-1]["role"] == "assistant" else self.messages
+
+
+def parse_chat(record: Any, place: str, *, needs_answer: bool = True) -> Chat:
+    """Return the chat in a line's object. **Raises** DataError, whose sentence begins with ``place``."""
+    if not isinstance(record, Mapping) or not record.keys() & {"messages", "prompt"}:
+        raise DataError(f"{place} has neither messages nor prompt and completion; write it as {_EXAMPLE}.")
+    prompt = [] if "messages" in record else record["prompt"]
+    rest = record.get("messages", record.get("completion"))
+    is_plain = isinstance(prompt, str) and not isinstance(rest, list)
+    prompt = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
+    rest = [{"role": "assistant", "content": rest}] if isinstance(rest, str) and prompt else rest or []
+    if not (isinstance(prompt, list) and isinstance(rest, list) and all(map(_is_message, prompt + rest or [None]))):
+        raise DataError(
+            f"{place} needs a list of messages, each with a role ({', '.join(_ROLES)}) and a text as content."
+        )
+    messages = prompt + rest
+    answers = [
+        index
+        for index in range(max(1, len(prompt)), len(messages))  # nothing precedes a greeting, so it is no answer
+        if messages[index]["role"] == "assistant" and messages[index].get("weight") != 0
+    ]
+    if needs_answer and not answers:
+        raise DataError(
+            f"{place} has no answer to learn; add a completion or a message of the assistant, or remove it."
+        )
+    try:
+        tools = record.get("tools") or None
+        options = {"tools": json.loads(tools) if isinstance(tools, str) else tools}
+        return Chat(messages, answers, is_plain, options | (record.get("chat_template_kwargs") or {}))
+    except (ValueError, TypeError) as error:
+        raise DataError(f"{place} has invalid tools or chat_template_kwargs ({error}); fix or remove them.") from error
+
+
+def _is_message(item: Any) -> bool:
+    if not isinstance(item, Mapping) or item.get("role") not in _ROLES:
+        return False
+    return isinstance(item.get("content"), str) or bool(item.get("tool_calls"))
+
+
+@dataclass(frozen=True)
+class ChatLine:
+    """A line's ``text``, the object in it, its chat, and the name of its ``file`` without the ending."""
+
+    text: str
+    record: Mapping[str, Any]
+    chat: Chat
+    file: str
+
+
+def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[ChatLine]:
+    """Return the lines of chat files. **Raises** DataError that names the first invalid line."""
+    lines = []
+    for file in files:
+        try:
+            texts = file.read_text(encoding="utf-8-sig").split("\n")  # JSON may hold Unicode's other line breaks
+        except (OSError, UnicodeError) as error:
+            raise DataError(f"Cannot read {file} ({error}); save it as JSON lines in UTF-8.") from error
+        if not any(map(str.strip, texts)):
+            raise DataError(f"{file} holds no chats; write one on each line.")
+        for number, text in enumerate(texts, 1):
+            if not text.strip():
+                continue
+            place = f"Line {number} of {file.name}"
+            try:
+                record = json.loads(text)
+            except (ValueError, RecursionError) as error:
+                raise DataError(f"{place} is no valid JSON; write each chat on one line, as {_EXAMPLE}.") from error
+            lines.append(ChatLine(text, record, parse_chat(record, place, needs_answer=needs_answer), file.stem))
+    return lines
+
+
+def read_field(lines: Sequence[ChatLine], name: str) -> list[str]:
+    """Return each line's value of a field, such as its site. **Raises** DataError if a line has none."""
+    if missing := sum(line.record.get(name) is None for line in lines):
+        raise DataError(f"{missing} of {len(lines)} chats have no field {name!r}; add it to each line.")
+    return [str(line.record[name]) for line in lines]

@@ -1,0 +1,57 @@
+"""Digests of the files that belong to a model, such as its tokenizer and chat template (CHAIN-19).
+
+A genesis lists each as a frozen tensor without elements. So parties with another file do not start, and an exported
+folder with another file does not verify.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from pathlib import Path, PureWindowsPath
+
+from flobc.errors import DataError
+from flobc.protocol.genesis import ModelSpec
+
+FILE_PREFIX = "file:"
+ADAPTER_CONFIG = "adapter_config.json"
+_BASE = "base_model_name_or_path"
+_ABOUT_ORIGIN = ("peft_version", "transformers_version", "revision", "is_local", "local_files_only")
+"""These fields differ between parties that have the same model."""
+
+
+def list_model_files(model: ModelSpec) -> dict[str, bytes]:
+    """Return the digest of each file that a genesis certifies, by its name in an exported folder."""
+    files = (tensor for tensor in model.tensors if tensor.name.startswith(FILE_PREFIX))
+    return {file.name.removeprefix(FILE_PREFIX): file.digest for file in files}
+
+
+def compute_file_digest(path: Path) -> bytes:
+    """Return the SHA-256 of a file, or of a configuration's canonical form. **Raises** DataError, OSError."""
+    if not path.name.endswith("config.json"):
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").digest()
+    try:
+        fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in _ABOUT_ORIGIN}
+    except (ValueError, AttributeError, RecursionError) as error:
+        raise DataError(f"{path.name} is damaged ({error})") from error
+    if PureWindowsPath(str(fields.get(_BASE))).anchor:  # each party has its base in another folder
+        fields[_BASE] = "/"
+    return hashlib.sha256(json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()).digest()
+
+
+def find_other_file(folder: Path, model: ModelSpec) -> str | None:
+    """Return the name of a certified file that is missing or different in ``folder``. **Raises** DataError, OSError."""
+    present = {path.relative_to(folder).as_posix(): path for path in folder.rglob("*") if path.is_file()}
+    for name, digest in list_model_files(model).items():
+        if name not in present or compute_file_digest(present[name]) != digest:
+            return name
+    return None
+
+
+def describe_other_file(name: str) -> str:
+    """Return the sentence for a party whose task writes another file than the chain's."""
+    return (
+        f"The model's {name} is not that of the chain; use the tokenizer, the adapter, and the versions of "
+        "transformers and peft with which the chain was created."
+    )

@@ -1,0 +1,199 @@
+"""Tune a pretrained language model on a person's own chats, and let an exported one answer."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+
+from flobc.data.chats import CHATS, Chat, parse_chat
+from flobc.data.loader import build_data_options, build_splits, describe_left_out, load_own
+from flobc.data.task_uri import ALL_WEIGHTS, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
+from flobc.errors import DataError, UsageError
+from flobc.extras import require_extras
+from flobc.frameworks.chat_templates import encode_chats, encode_question
+from flobc.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
+from flobc.frameworks.pytorch.batches import Batch, load_batch
+from flobc.frameworks.pytorch.device import get_device
+from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
+from flobc.frameworks.pytorch.nested_labels import require_tensor
+from flobc.frameworks.pytorch.objectives import OBJECTIVES, count_answers
+from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.task_api.model_files import ADAPTER_CONFIG
+from flobc.task_api.task import DataSource, Examples, Splits, Vector
+from flobc.tasks.export_files import read_exported_encoding
+from flobc.tasks.own_data import DataTask, add_encoding
+from flobc.tasks.pretrained import PretrainedModel
+
+logger = logging.getLogger(__name__)
+
+_BATCH_SIZE = 8
+"""The default of trl."""
+_STEPS = 20
+"""With fewer, a round spends more time on scoring than on training."""
+_NEW_TOKENS = 256
+"""An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
+
+
+class ChatTask(DataTask):
+    """The task ``data:chats.jsonl?model=OWNER/NAME``. Its model does not depend on the data."""
+
+    def __init__(self, options: TaskUri) -> None:
+        super().__init__(options)
+        self._tuning = parse_tuning(options.tune)
+        settings = FINE_TUNING if self._tuning.method == ALL_WEIGHTS else ADAPTER_TUNING
+        self.default_settings = replace(
+            settings,
+            batch_size=_BATCH_SIZE,
+            steps=_STEPS,
+            warmup_rounds=0,
+            micro_batch_size=self._tuning.micro_batch_size,
+        )
+        self._objective = OBJECTIVES["model"]
+        self._checkpoint: Checkpoint | None = None
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """Return the name of the model, and how it is tuned."""
+        own = {"format": CHATS, "model": self._options.model, "tune": self._options.tune or TUNINGS[0]}
+        return self._find_known(self._source) or own
+
+    def get_chain_metric(self) -> ChainMetric:
+        """Return the accuracy: the share of the answers' tokens that the model predicts."""
+        return ACCURACY
+
+    def predict_outcomes(self, vector: Vector, examples: Examples) -> None:
+        """Return None, because an answer is no single outcome."""
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return nothing. Any language model is better than a constant token, so that comparison is not worth a pass."""
+        return ()
+
+    def _get_pretrained(self, source: DataSource) -> PretrainedModel:
+        pretrained = self._find_pretrained(source)
+        assert pretrained is not None  # the task's name requires one
+        return pretrained
+
+    def _find_tokenizer(self) -> Any:
+        return self._get_pretrained(self._source).chat_tokenizer
+
+    def _load_splits(self, source: DataSource) -> Splits:
+        path = resolve(self._options.path, source.directory)
+        data = load_own(path, build_data_options(self._options, source.directory))
+        if data.encoding["format"] != CHATS:
+            raise DataError(f"{path} holds no chats, but the model learns from them; give it .jsonl files.")
+        pretrained = self._get_pretrained(source)
+        splits = data.splits
+        parts = (splits.train, splits.validation, splits.test)
+        chats = [parse_chat(json.loads(line), "A chat") for part in parts for line in np.asarray(part.features)]
+        encoded = encode_chats(pretrained.chat_tokenizer, chats, _limit_length(self._tuning, pretrained.config))
+        if not self._notes:  # a task may load its data several times
+            for warning in (*describe_left_out(path), *encoded.warnings):
+                logger.warning("%s", warning)
+        self._notes = (*data.notes, *self._describe_sampling(splits))
+        owners = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
+        rows = [np.flatnonzero(owners == number) for number in range(len(parts))]
+        names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
+        groups = None if splits.groups is None else np.concatenate(names)[encoded.kept]
+        return build_splits([encoded.examples[each] for each in rows], rows, groups)
+
+    def _load_few(self) -> Examples:
+        """Return made-up tokens for trial passes, which would take minutes with long chats and a large model."""
+        tokens = np.arange(1, 9).reshape(2, 4)
+        return Examples({"input_ids": tokens, "attention_mask": np.ones_like(tokens)}, tokens)
+
+    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
+        return map(_drop_padding, batches)
+
+    def _build_module(self) -> nn.Module:
+        tuning = self._tuning
+        if self._checkpoint is None:
+            options = _choose_precision(tuning.base)
+            self._checkpoint = self._get_pretrained(self._source).open_checkpoint("CausalLM", options)
+        module: Any
+        module, drawn = self._checkpoint.load_model()
+        if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
+            raise UsageError(f"{self._options.model} is no complete model that writes text; choose one for chats.")
+        if tuning.method != ALL_WEIGHTS:
+            lora = import_library("peft").LoraConfig(
+                task_type="CAUSAL_LM", r=tuning.rank, lora_alpha=2 * tuning.rank, target_modules="all-linear"
+            )
+            module = add_adapter(module, lora, drawn)
+        return add_encoding(module, self.get_encoding())
+
+
+def _limit_length(tuning: Tuning, config: Any) -> int:
+    return min(tuning.max_length, getattr(config, "max_position_embeddings", None) or tuning.max_length)
+
+
+def _drop_padding(batch: Batch) -> Batch:
+    length = int(batch.inputs["attention_mask"].sum(1).max())
+    inputs = {name: tensor[:, :length].long() for name, tensor in batch.inputs.items()}
+    return Batch(inputs, require_tensor(batch.labels)[:, :length].contiguous())
+
+
+def _choose_precision(base: str) -> dict[str, Any]:
+    """Return the options of ``from_pretrained`` for a base of this precision."""
+    if base != "4bit":
+        return {"dtype": getattr(torch, base)}
+    require_extras("quantization")
+    computing = torch.float32 if get_device().type == "cpu" else torch.bfloat16
+    config = import_library("transformers").BitsAndBytesConfig(
+        load_in_4bit=True, bnb_4bit_quant_type="nf4", bnb_4bit_compute_dtype=computing
+    )
+    return {"dtype": torch.float32, "quantization_config": config}
+
+
+class ExportedChatModel:
+    """The exported folder of a chat model, on the base that it names. **Raises** UsageError if it cannot be loaded."""
+
+    def __init__(self, folder: Path) -> None:
+        if not folder.is_dir():
+            raise UsageError(f"{folder.name} has no tokenizer; export a folder, with an --out without extension.")
+        self._tuning = parse_tuning(read_exported_encoding(folder)["tune"])
+        self._tokenizer = load_tokenizer(str(folder))
+        loader = import_library("transformers").AutoModelForCausalLM
+        if (folder / ADAPTER_CONFIG).exists():
+            loader = import_library("peft").AutoPeftModelForCausalLM
+        self._module = load_files(loader, str(folder), **_choose_precision(self._tuning.base)).eval()
+
+    def answer(self, chat: Chat) -> str:
+        """Return the answer to a chat's last question, always with the most likely next token."""
+        asked = torch.tensor([encode_question(self._tokenizer, chat)])
+        length = asked.shape[1]
+        room = min(_NEW_TOKENS, getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS) - length)
+        if room <= 0:
+            raise DataError(f"A question has {length} tokens, which leaves the model no room to answer; shorten it.")
+        known = self._module.generation_config.eos_token_id
+        ends = [each for each in (*np.ravel(known).tolist(), self._tokenizer.eos_token_id) if each is not None]
+        with quietly():
+            tokens = self._module.generate(
+                input_ids=asked,
+                attention_mask=torch.ones_like(asked),
+                max_new_tokens=room,
+                do_sample=False,
+                eos_token_id=ends,
+            )[0, length:].tolist()
+        if tokens[-1] not in ends:
+            logger.warning("An answer is cut after %d tokens, because the model did not end it.", room)
+        return str(self._tokenizer.decode(tokens, skip_special_tokens=True)).strip()
+
+    def measure(self, chats: Sequence[Chat]) -> dict[str, float]:
+        """Return the number of examples, and the loss and accuracy of their answers' tokens."""
+        encoded = encode_chats(self._tokenizer, chats, _limit_length(self._tuning, self._module.config))
+        for warning in encoded.warnings:
+            logger.warning("%s", warning)
+        sums = np.zeros(3)
+        for batch in map(_drop_padding, load_batch(encoded.examples, self._module.device, None).split(1)):
+            with torch.no_grad():
+                outputs = batch.feed(self._module, feeds_labels=True)
+            labels = require_tensor(batch.labels)[:, 1:]
+            count = count_answers(labels)
+            sums += (count, count * float(outputs.loss), int((outputs.logits[:, :-1].argmax(2) == labels).sum()))
+        return {"examples": len(encoded.kept), "loss": float(sums[1] / sums[0]), "accuracy": float(sums[2] / sums[0])}
