@@ -22,7 +22,6 @@ from flobc.cli.shared_options import NAME, SENTENCE
 from flobc.cli.site_location import SiteLocation, ask_site, find_study, read_running, site_options
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, text, whole
-from flobc.data.task_uri import TaskUri
 from flobc.errors import UsageError
 from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
@@ -176,7 +175,7 @@ def propose(
 ) -> None:
     """Propose the study NAME to the sites with its data set. It starts when they have answered.
 
-    TASK is your own task, such as task.py. Without it, the study learns from a table or from images, and has no code.
+    TASK is your own task, such as task.py. Without it, the study learns from a table, chats or images, and has no code.
     All members read the proposal. It describes this site's data set, or --data, without what only a few persons have.
     A TASK, and a data set with a privacy budget, are described only by a public --schema or public --data.
 
@@ -186,11 +185,13 @@ def propose(
         raise UsageError("--schema-is-public has no effect without --schema; leave it out.")
     terms = dataclasses.replace(terms, is_training=rounds != 0)
     _validate_design(terms, given, is_series=leave_one_site_out)
-    chosen = _name_task(task, own, terms.dataset)
+    _validate_task(task, own)
     with location.open() as client:
         overview = read_running(client)
         sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
         sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
+        # An earlier model says itself which kind of data it reads.
+        chosen = task or describe_task(own, terms.dataset, own.model or "", None if own.start_from else sample.path)
         origin = None if own.start_from is None else _find_origin(client, overview, own.start_from)
         asked = (
             overview.federation.newest,
@@ -278,8 +279,8 @@ def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample
     console.say(hint)
 
 
-def _name_task(task: str | None, own: OwnData, dataset: str, sample: Path | None) -> str | TaskUri:
-    """Return the name of a task, or the options of one without code. **Raises** UsageError if they do not fit."""
+def _validate_task(task: str | None, own: OwnData) -> None:
+    """Check that the options for own data fit a study and its task. **Raises** UsageError."""
     if own.data is not None and not own.data.exists():
         raise UsageError(f"There is no file or folder {own.data}; check the path.")
     if own.partition_by:
@@ -289,8 +290,7 @@ def _name_task(task: str | None, own: OwnData, dataset: str, sample: Path | None
     if own.start_from and own.schema:
         raise UsageError("The earlier model decides --schema; leave it out.")
     if task is None:
-        return describe_task(own, dataset, own.model or "", sample)
+        return
     for name, value in dataclasses.asdict(own).items():
         if name not in ("data", "start_from") and value not in (None, ()):
             raise UsageError(f"--{name.replace('_', '-')} has no effect on the task {task}; leave out one of the two.")
-    return task

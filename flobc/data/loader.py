@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.data.chats import CHATS, ChatLine, read_chats, read_field
+from flobc.data.chats import CHATS, Chat, ChatLine, read_chats, read_field
 from flobc.data.column_encoding import GROUPED
 from flobc.data.csv_tables import Table, join_tables, write_table
 from flobc.data.eligibility import select_eligible
@@ -162,7 +162,7 @@ class LoadedData:
     """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people.
 
     ``notes`` say how the data was read. ``warnings`` say why results on it may mislead. ``training`` has the rows
-    for training, and ``rows`` has all, if the data is a table.
+    for training, and ``rows`` has all, if the data is a table. The features of ``chats`` are their indices.
     """
 
     splits: Splits
@@ -171,6 +171,7 @@ class LoadedData:
     warnings: tuple[str, ...] = ()
     training: Table | None = None
     rows: TableRows | None = None
+    chats: Sequence[Chat] = ()
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
@@ -310,7 +311,7 @@ def list_chat_files(path: Path) -> list[Path]:
 
 
 def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
-    """Load chats. The features are their lines of JSON, and all labels are 0."""
+    """Load chats. The features are indices into ``chats``, and all labels are 0."""
     lines = read_chats(files)
     parts = {file.stem: _find_part(file) for file in files}
     is_divided = "train" in parts.values() and all(parts.values())
@@ -324,11 +325,16 @@ def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) ->
         raise DataError(f"{path.name} has a {data_options.group_by} in several parts; keep each in one file.")
     divided = divide(labels[chosen], *(None if each is None else each[chosen] for each in (groups, given)))
     rows = list_rows(persons, divided)
-    examples = Examples(np.array([line.text for line in lines], object), labels)
+    examples = Examples(np.arange(len(lines)), labels)
     notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
     if plain := sum(line.chat.is_plain for line in lines):
         notes.append(f"{plain} prompts and completions are plain texts, which get no chat template")
-    return LoadedData(build_splits([examples[part] for part in rows], rows, groups), {"format": CHATS}, tuple(notes))
+    return LoadedData(
+        build_splits([examples[part] for part in rows], rows, groups),
+        {"format": CHATS},
+        tuple(notes),
+        chats=[line.chat for line in lines],
+    )
 
 
 def _group_chats(lines: Sequence[ChatLine], group_by: str) -> tuple[Indices, Indices]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -13,7 +12,7 @@ import numpy as np
 import torch
 from torch import nn
 
-from flobc.data.chats import CHATS, Chat, parse_chat
+from flobc.data.chats import CHATS, Chat
 from flobc.data.loader import build_data_options, build_splits, describe_left_out, load_own
 from flobc.data.task_uri import ALL_WEIGHTS, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
 from flobc.errors import DataError, UsageError
@@ -91,7 +90,7 @@ class ChatTask(DataTask):
         pretrained = self._get_pretrained(source)
         splits = data.splits
         parts = (splits.train, splits.validation, splits.test)
-        chats = [parse_chat(json.loads(line), "A chat") for part in parts for line in np.asarray(part.features)]
+        chats = [data.chats[index] for part in parts for index in np.asarray(part.features)]
         encoded = encode_chats(pretrained.chat_tokenizer, chats, _limit_length(self._tuning, pretrained.config))
         if not self._notes:  # a task may load its data several times
             for warning in (*describe_left_out(path), *encoded.warnings):

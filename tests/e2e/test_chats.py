@@ -1,0 +1,152 @@
+"""Chat tuning without code, from JSON lines to a certified adapter that answers."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from flobc import DataSource, TrainSettings, get_task
+from flobc.cli.main import main
+from flobc.errors import DataError, UsageError, VerificationError
+from flobc.frameworks.huggingface import tokenize
+from flobc.frameworks.pytorch.huggingface_files import load_tokenizer
+from flobc.model_export.proof import hash_files, verify_model
+from flobc.preparation.genesis_builder import validate_same_model
+from flobc.tasks.evaluate import evaluate_export
+from flobc.tasks.predict import predict
+from tests.support.chats import CHATS, TEMPLATE, build_chat, require_exported, write_chat_model, write_chats
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+TASK = "data:chats.jsonl?model=./base"
+
+
+@pytest.fixture(autouse=True)
+def base(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_chats(tmp_path / "chats.jsonl")
+    return write_chat_model(tmp_path / "base")
+
+
+@pytest.mark.parametrize("tune", ["lora", "lora:rank=4,base=4bit", "all:base=bfloat16"])
+def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
+    assert main(["data", "split", "chats.jsonl", "--parties", "2", "--group-by", "user", "--out", "parties"]) == 0
+    users = [{json.loads(line)["user"] for line in file.read_text().splitlines()} for file in Path("parties").glob("p*")]
+    assert users[0] ^ users[1] == set(range(10))
+    options = "--rounds 1 --steps 12 --batch-size 4 --learning-rate 0.01 --workers 1 --dir run"
+    assert main(f"run parties --model base --tune {tune} {options}".split()) == 0
+    assert main(["model", "export", "run", "--out", "out"]) == 0
+    assert Path("out/model.safetensors").exists() == tune.startswith("all")
+    assert set(verify_model(Path("out")).uncertified) <= {"README.md", "config.json", "generation_config.json"}
+    Path("new.jsonl").write_text("\n".join(json.dumps({"messages": chat[:1]}) for chat in CHATS))
+    assert predict(Path("out"), Path("new.jsonl")).values == ["meow", "woof woof"]
+    rows = evaluate_export(Path("out"), Path("chats.jsonl"), "site").rows
+    assert [(row["examples"], row["accuracy"]) for row in rows] == [(60, 1), (20, 1), (20, 1), (20, 1)]
+
+
+def test_invalid_tokenizer_template_or_adapter_configuration(base):
+    """CHAIN-19, CHAIN-38: a forger who also rewrites the manifest is found, and so is a party with another template."""
+    assert main("run chats.jsonl --model base --trainers 1 --validators 1 --rounds 1 --steps 2 --dir run".split()) == 0
+    assert main(["model", "export", "run", "--out", "out"]) == 0
+    changes = {
+        "adapter_config.json": ('"lora_alpha": 16', '"lora_alpha": 61'),
+        "chat_template.jinja": ("m.content", "m.role"),
+        "tokenizer.json": ("meow", "purr"),
+        "tokenizer_config.json": ("<end>", "<unk>"),
+        "added_tokens.json": ("", '{"cat": 8}'),
+    }
+    for name, change in changes.items():
+        forged = shutil.copytree("out", Path(f"forged-{name}"))
+        (forged / name).touch()
+        (forged / name).write_text((forged / name).read_text().replace(*change))
+        manifest = json.loads((forged / "flobc.json").read_text())
+        (forged / "flobc.json").write_text(json.dumps(manifest | {"files": hash_files(forged)}))
+        with pytest.raises(VerificationError, match=name):
+            verify_model(forged)
+
+    genesis = verify_model(Path("out")).genesis
+    elsewhere, other = get_task(TASK), get_task(TASK)
+    elsewhere.describe_with(DataSource(shutil.copytree(base, base.parent / "no-data" / "base").parent))
+    validate_same_model(elsewhere, genesis)
+    (base / "chat_template.jinja").write_text(f"please {TEMPLATE}")
+    with pytest.raises(UsageError, match=r"chat_template\.jinja is not that of the chain"):
+        validate_same_model(other, genesis)
+
+
+TURNS = build_chat("cat says meow", "meow", "dog", "woof")
+THINKING = TEMPLATE.replace("{{ m.content }}", "{{ 'please ' if loop.last and m.role != 'user' }}{{ m.content }}")
+
+
+@pytest.mark.parametrize(
+    ("record", "template", "learnt"),
+    [
+        ({"messages": TURNS}, TEMPLATE, ". . . . . . meow <end> . . . . woof <end>"),
+        ({"messages": TURNS}, THINKING, ". . . . . . meow <end> . . . . please woof <end>"),
+        ({"prompt": TURNS[:3], "completion": TURNS[3:]}, TEMPLATE, ". . . . . . . . . . . . woof <end>"),
+        ({"prompt": "cat says", "completion": " meow"}, None, ". . meow <end>"),
+    ],
+)
+def test_only_answers_and_their_ends_are_labels(base, record, template, learnt):
+    tokenizer = load_tokenizer(str(base))
+    tokenizer.chat_template = template
+    labels = tokenize(tokenizer, [record]).labels[0].tolist()
+    assert " ".join("." if label < 0 else tokenizer.decode(label) for label in labels) == learnt
+
+
+def test_accumulated_gradients_equal_those_of_one_batch():
+    task = get_task(TASK)
+    examples = task.load(DataSource()).train
+    first = task.initial_vector(0)
+    whole, parts = (task.train(first, examples, TrainSettings(steps=3, batch_size=8, micro_batch_size=size), 1) for size in (0, 3))
+    assert np.linalg.norm(parts.vector - whole.vector) < 1e-4 * np.linalg.norm(whole.vector - first)
+    assert parts.loss == pytest.approx(whole.loss, rel=1e-5)
+
+
+def test_chats_without_room_for_an_answer_are_counted(caplog):
+    splits = get_task(f"{TASK}&partition_by=site&tune=lora:max_length=7").load(DataSource())
+    assert len(splits.groups) + len(splits.validation) + len(splits.test) == 30
+    assert "60 of 60 chats are cut after 7 tokens, and 30 are left out" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("line", "option", "message"),
+    [
+        ("{", "", "Line 61 of chats.jsonl is no valid JSON"),
+        ('{"text": "cat"}', "", "Line 61 .* neither messages nor prompt"),
+        ('{"messages": [{"from": "human"}]}', "", "each with a role"),
+        ('{"messages": []}', "", "needs a list of messages"),
+        ('{"prompt": "cat"}', "", "has no answer"),
+        ("", "&partition_by=town", "60 of 60 chats have no field 'town'"),
+        ("", "&label=site", "take no --label"),
+        ("", "&tune=all:base=4bit", "must be one of float32, bfloat16, not"),
+        ("", "&tune=lora:rank=0", "above 0"),
+    ],
+)
+def test_invalid_chats_or_options(line, option, message):
+    Path("chats.jsonl").write_text(Path("chats.jsonl").read_text() + line)
+    with pytest.raises((DataError, UsageError), match=message):
+        get_task(TASK + option).load(DataSource())
+
+
+def test_the_tasks_own_tokenizer_is_exported_with_dora(base):
+    peft, transformers = map(pytest.importorskip, ("peft", "transformers"))
+    tokenizer = load_tokenizer(str(base))
+    tokenizer.add_tokens(["cow"])
+
+    def build():
+        model = transformers.AutoModelForCausalLM.from_pretrained(base, rms_norm_eps=0.5)
+        model.resize_token_embeddings(len(tokenizer), mean_resizing=False)
+        return model
+
+    require_exported(base, Path("out"), build, adapter=peft.LoraConfig(use_dora=True))
+    assert load_tokenizer("out")("cow")["input_ids"] == [12]
+
+
+def test_a_base_without_a_name_is_exported_beside_an_adapter_that_only_peft_reads(base):
+    peft, transformers = map(pytest.importorskip, ("peft", "transformers"))
+    config = transformers.LlamaConfig.from_json_file(base / "config.json")
+    report = require_exported(base, Path("out"), lambda: transformers.LlamaForCausalLM(config), adapter=peft.VeraConfig())
+    assert not report.tensors.absent
