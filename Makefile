@@ -17,7 +17,7 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer site,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-newest soak zoo e2e-cluster release-check cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster release-check cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -68,6 +68,10 @@ $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 # The list of allowed skips is empty: this environment exists so that these tests run.
 test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
 	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/frameworks/test_flower.py $(ARGS)
+
+test-gpu: $(READY) ## the tests that need a GPU; VENV=DIR names an environment whose torch has CUDA
+	@$(BIN)/python -c "import sys, torch; torch.cuda.is_available() or sys.exit('The torch of $(VENV) finds no GPU; name an environment with CUDA: make test-gpu VENV=DIR')"
+	@$(PYTEST) -m gpu $(PYTEST_OPTIONS)
 
 test-newest: $(READY) ## whether FLoBC installs beside the newest releases of other libraries
 	@$(PYTEST) -m newest tests/unit/test_installation.py $(PYTEST_OPTIONS)

@@ -8,8 +8,8 @@ from flobc import DataSource, Examples, Splits, TorchTask, TrainSettings, split_
 
 
 def build_model() -> keras.Model:
-    """Build a model that returns logits. It needs no ``compile``."""
-    return keras.Sequential(
+    """Build a model that returns logits. Trainers call its ``fit``."""
+    model = keras.Sequential(
         [
             keras.Input((64,)),
             layers.Dense(32, activation="relu", kernel_regularizer=keras.regularizers.L2(1e-4)),
@@ -18,6 +18,8 @@ def build_model() -> keras.Model:
             layers.Dense(10),
         ]
     )
+    model.compile(keras.optimizers.Adam(0.01), keras.losses.SparseCategoricalCrossentropy(from_logits=True))
+    return model
 
 
 def load(_source: DataSource) -> Splits:

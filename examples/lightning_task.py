@@ -27,7 +27,7 @@ class Classifier(lightning.LightningModule):
         return nn.functional.cross_entropy(self(pixels), labels, label_smoothing=0.05)
 
     def configure_optimizers(self) -> torch.optim.Optimizer:
-        """Return the optimizer of one round."""
+        """Return the optimizer. Each trainer's continues from round to round."""
         return torch.optim.NAdam(self.parameters(), lr=0.01)
 
 

@@ -52,7 +52,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if "kafka_address" in item.fixturenames:  # make test starts one broker, for its test of a whole system
             item.add_marker("slow")
     # here and not in addopts, where another -m would bring them in
-    for asked in ("cluster", "newest", "soak", "zoo"):
+    for asked in ("cluster", "gpu", "newest", "soak", "zoo"):
         if asked not in config.option.markexpr:
             left_out = [item for item in items if item.get_closest_marker(asked)]
             config.hook.pytest_deselected(items=left_out)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from flobc.config import value_types
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, ValueType, choice, names, path, text
 from flobc.config.value_types import sizes as sizes_kind
 from flobc.errors import ParameterError
@@ -22,7 +23,6 @@ A study is a system that ends for good after its rounds. Other systems run for e
 """
 WITH_SERVICES: tuple[Purpose, ...] = ("system", "study")
 Clock = Literal["virtual", "wall"]
-Device = Literal["auto", "cpu", "cuda"]
 TaskNoise = Literal["secret", "seeded"]
 
 
@@ -160,7 +160,7 @@ class ResolvedSettings:
         refused={"system": "services use real time"},
     )
     device: str = _set(
-        _MACHINE, "cpu", "device that torch uses", choices=get_args(Device), node=True, refused={"system": _OWN}
+        _MACHINE, "cpu", "device that torch uses", value_types.device(), node=True, refused={"system": _OWN}
     )
     data_directory: Path | None = _set(
         _DATA, None, "directory of the data sets; FLOBC_DATA_DIR sets it too", path(), name="data_dir", node=True

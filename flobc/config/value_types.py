@@ -159,7 +159,6 @@ def decimal(places: int, minimum: int, maximum: int) -> ValueType:
 
 
 _SYNONYMS = {
-    "gpu": "cuda",
     "fedavg": "weighted_mean",
     "mean": "weighted_mean",
     "average": "weighted_mean",
@@ -182,6 +181,21 @@ def choice(*names: str) -> ValueType:
         return names[names.index(given if given in names else _SYNONYMS.get(given.lower(), given))]
 
     return ValueType("|".join(names), f"one of {', '.join(names)}", parse, choices=names)
+
+
+DEVICE_PATTERN = r"^(auto|cpu|cuda(:(0|[1-9][0-9]?))?)$"
+
+
+def device() -> ValueType:
+    """Return the kind for the device of a node. ``gpu`` is a synonym of ``cuda``."""
+
+    def parse(given: str) -> str:
+        name = given.lower().replace("gpu", "cuda")
+        if not re.fullmatch(DEVICE_PATTERN, name):
+            raise ValueError
+        return name
+
+    return ValueType("auto|cpu|cuda[:N]", "one of auto, cpu, cuda, or a GPU such as cuda:1", parse)
 
 
 SWITCH_WORDS = ("true", "false")

@@ -11,8 +11,8 @@ import numpy.typing as npt
 
 from flobc.data.partitioning import list_members
 from flobc.errors import UsageError
-from flobc.task_api.calls import measure
-from flobc.task_api.capabilities import SegmentingTask, StatefulTask, has_capability
+from flobc.task_api.calls import keeps_state, measure
+from flobc.task_api.capabilities import SegmentingTask, has_capability
 from flobc.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
@@ -111,7 +111,7 @@ def train_alone(
     lowest = math.inf
     state = b""
     for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
-        if has_capability(task, StatefulTask):
+        if keeps_state(task):
             result, state = task.train_with_state(vector, train, settings, seed, state)
         else:
             result = task.train(vector, train, settings, seed)

@@ -164,7 +164,7 @@ def build_genesis(
     if settings.training.learning_rate != rate and has_capability(task, LoopDeclaringTask) and task.has_own_loop:
         logger.warning(
             "The chain has the learning rate %g of the model's own optimizer, not the task's %g; to choose another, "
-            "use --learning-rate.",
+            "change that optimizer.",
             settings.training.learning_rate,
             rate,
         )

@@ -26,7 +26,7 @@ import numpy.random
 
 from flobc.errors import DataError, UsageError
 from flobc.privacy.secret_seed import SecretSeed
-from flobc.task_api.dataset_seeds import SEED_SPACE, save_defaults, set_public_seed
+from flobc.task_api.dataset_seeds import SEED_SPACE, derive_public_seed, save_defaults, set_public_seed
 from flobc.task_api.seed_calls import GENERATOR_LOCK, SEED_FUNCTIONS, SharedContext, observing_seeds
 
 logger = logging.getLogger(__name__)
@@ -77,6 +77,11 @@ def _seed_library(library: str, seed: int) -> None:
 def separate_seed(seed: int, label: str) -> int:
     """Return an independent seed for ``label`` if ``seed`` is secret. A public seed is returned as it is."""
     return seed.derive(label) if isinstance(seed, SecretSeed) else seed
+
+
+def derive_child_seed(seed: int, label: str) -> int:
+    """Return an independent seed for ``label``, which is secret if ``seed`` is."""
+    return seed.derive(label) if isinstance(seed, SecretSeed) else derive_public_seed(seed, label)
 
 
 def seed_generator(generator: Any, seed: int) -> None:

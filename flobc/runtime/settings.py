@@ -6,7 +6,7 @@ import dataclasses
 import re
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 from pydantic import BaseModel, Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
@@ -15,6 +15,7 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.connections import Addresses
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.settings import RedisSettings
+from flobc.config.value_types import DEVICE_PATTERN
 from flobc.errors import UsageError
 from flobc.preparation.data_shards import ShardAssignment
 from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
@@ -88,8 +89,10 @@ class LearnerSettings(ServiceSettings):
     partition: str = Field(default="iid", description="how the training data is split; see --partition of flobc run")
     seed: int = Field(default=0, description="seed of the shards and of this node's training")
     data_sets: Path | None = Field(default=None, description="directory of the data sets")
-    device: Literal["auto", "cpu", "cuda"] = Field(
-        default="cpu", description="device for training and scoring; auto uses a GPU if there is one"
+    device: str = Field(
+        default="cpu",
+        pattern=DEVICE_PATTERN,
+        description="device for training and scoring: cpu, cuda or cuda:N; auto uses a GPU if there is one",
     )
     rounds: int = Field(default=0, description="stop training and voting at the block of this height; 0: never", ge=0)
     keep_updates: bool = Field(

@@ -8,7 +8,8 @@ from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
-from flobc.task_api.capabilities import FeedbackTask, RoundTestingTask, StatefulTask, has_capability
+from flobc.task_api.calls import keeps_state
+from flobc.task_api.capabilities import FeedbackTask, RoundTestingTask, has_capability
 from flobc.task_api.task import Examples, Task, Vector
 
 
@@ -24,7 +25,7 @@ class TrainerStates:
         self._temporary = None
         self.files = None
         self.feedback: list[bytes] = []
-        if has_capability(task, StatefulTask):
+        if keeps_state(task):
             if directory is None:
                 self._temporary = tempfile.TemporaryDirectory(prefix="flobc-states-")
                 directory = Path(self._temporary.name)

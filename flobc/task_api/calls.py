@@ -14,6 +14,8 @@ from flobc.task_api.capabilities import (
     JudgingTask,
     MeasuringTask,
     SamplingTask,
+    StateDeclaringTask,
+    StatefulTask,
     has_capability,
 )
 from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
@@ -31,6 +33,11 @@ def is_replaced(kind: type, single: str, many: str) -> bool:
 def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
     """Return whether ``task`` has a ``train_many`` that trains as its ``train`` does."""
     return has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many")
+
+
+def keeps_state(task: Task) -> TypeGuard[StatefulTask]:
+    """Return whether the trainers of ``task`` keep a state, and so call ``train_with_state``."""
+    return has_capability(task, StatefulTask) and (not has_capability(task, StateDeclaringTask) or task.keeps_state)
 
 
 def prefers_many(task: Task, examples: Examples) -> bool:

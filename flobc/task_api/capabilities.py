@@ -140,7 +140,7 @@ class GradientTask(Protocol):
 
 
 class StatefulTask(Protocol):
-    """A task whose trainers keep a state that they never publish, such as a personal head.
+    """A task whose trainers keep a state that they never publish, such as a personal head or an optimizer.
 
     The trainer reads the state when it starts a training, and stores the new one just before it publishes the update.
     Both happen on its loop, never on a worker. So the stored states do not depend on the speed of threads.
@@ -150,6 +150,14 @@ class StatefulTask(Protocol):
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
         """Train like ``train``, and also return the new state. At first, ``state`` is empty."""
+
+
+class StateDeclaringTask(Protocol):
+    """A task that has ``train_with_state``, but needs it only for some models."""
+
+    @property
+    def keeps_state(self) -> bool:
+        """Whether trainers keep a state. If not, they call ``train``, and several may share a pass."""
 
 
 class RoundTestingTask(Protocol):

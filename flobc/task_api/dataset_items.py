@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from flobc.errors import DataError, describe_origin
+
+logger = logging.getLogger(__name__)
 
 _METADATA = re.compile(r"__.*|.*_(meta_dict|transforms)|foreground_(start|end)_coord")
 """WebDataset and MONAI's transforms add entries with these names."""
@@ -31,6 +34,20 @@ def is_dataset(given: Any) -> bool:
     kinds = {kind.__name__ for kind in type(given).__mro__}
     is_other = isinstance(given, Mapping | tuple | str) or hasattr(given, "__array__") or "IterableDataset" in kinds
     return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not is_other
+
+
+def validate_complete(dataset: Any) -> None:
+    """Check that a dataset does not wait for the loop to exchange its items. **Raises** DataError."""
+    kinds = {kind.__name__ for kind in type(dataset).__mro__}
+    if "SmartCacheDataset" in kinds and len(dataset) < len(dataset.data):
+        raise DataError(
+            f"The SmartCacheDataset shows only the {len(dataset)} cached of its {len(dataset.data)} examples, and "
+            "trainers keep fixed shards; use a CacheDataset with the same cache_num, or a PersistentDataset."
+        )
+    if hasattr(type(dataset), "set_epoch"):
+        logger.warning("FLoBC does not call set_epoch of %s; use random transforms instead.", type(dataset).__name__)
+    for part in [dataset.dataset] if "Subset" in kinds else dataset.datasets if "ConcatDataset" in kinds else ():
+        validate_complete(part)
 
 
 def list_sampled(loader: Any) -> Sequence[int]:

@@ -22,7 +22,15 @@ import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
 from flobc.protocol.genesis import TensorKind, place_tensors
-from flobc.task_api.dataset_items import Loader, MapDataset, is_dataset, list_sampled, read_item, split_item
+from flobc.task_api.dataset_items import (
+    Loader,
+    MapDataset,
+    is_dataset,
+    list_sampled,
+    read_item,
+    split_item,
+    validate_complete,
+)
 from flobc.task_api.dataset_seeds import fix_transforms, restoring_defaults
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
@@ -201,6 +209,7 @@ class DatasetExamples(Examples):
                 f"The data should be Examples or a dataset with numbered items, but is a {type(self.dataset).__name__}"
                 ". Put arrays into flobc.Examples, and read a stream with flobc.collect_examples."
             )
+        validate_complete(self.dataset)
         self.indices = np.array(range(len(dataset)) if self.loader is None else list_sampled(dataset), np.int64)
         self.weights: Any = None if self.loader is None else getattr(self.loader.sampler, "weights", None)
         self.is_held_out = False

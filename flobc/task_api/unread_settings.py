@@ -54,20 +54,26 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
         if read.isdisjoint((name, needed, "__dict__")):
             sentence = (
                 f"--{name.replace('_', '-')} has no effect on {task.name}, because its training loop does not read "
-                f"settings.{needed}; apply it in the loop, or leave it out."
+                f"settings.{needed}; apply it in the loop or its optimizer, or leave it out."
             )
             # A task's defaults may merely describe its loop. FedProx is a request wherever it is set.
-            is_request = name == "proximal_mu" or getattr(settings, name) != getattr(task.default_settings, name)
+            is_request = name == "proximal_mu" or getattr(settings, name) != _list_own(task)[name]
             if settings.round == 1 and is_request:
                 raise UsageError(sentence)
             _warn_once(sentence)
+
+
+def _list_own(task: Task) -> dict[str, object]:
+    """Return the settings of a run without options. The rate of a model's own optimizer replaces the task's."""
+    rate = task.model_info().learning_rate or task.default_settings.learning_rate
+    return list_train_settings(task.default_settings) | {"learning_rate": rate}
 
 
 def _list_asked(task: Task, settings: TrainSettings) -> list[str]:
     """Return the settings that are on or differ from the task's own, unless it is known which ones the task reads."""
     if has_capability(task, SuggestingTask) or (has_capability(task, LoopDeclaringTask) and not task.has_own_loop):
         return []
-    own = list_train_settings(task.default_settings) | {"proximal_mu": 0.0}
+    own = _list_own(task) | {"proximal_mu": 0.0}
     off = list_train_settings(TrainSettings())
     asked = [
         name

@@ -16,7 +16,8 @@ from torch import Tensor, nn
 
 from flobc.errors import DataError
 from flobc.frameworks.pytorch.determinism import build_generator
-from flobc.frameworks.pytorch.nested_labels import Labels, require_tensor, unwrap_labels
+from flobc.frameworks.pytorch.nested_labels import Labels, list_tensors, require_tensor, unwrap_labels
+from flobc.task_api import dataset_items
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
 
@@ -49,11 +50,18 @@ class BatchSource(Protocol):
 
 @dataclass(frozen=True)
 class Batch:
-    """Examples as tensors, and the ``inferer`` through which a module gets them, if any. **Shapes**: (N, ...) each."""
+    """Examples as tensors, and the ``inferer`` through which a module gets them, if any.
+
+    ``collated`` is the batch as a dataset gave it, from which ``split_item`` took inputs and labels.
+
+    **Shapes**: (N, ...) each.
+    """
 
     inputs: Inputs
     labels: Labels
     inferer: Inferer | None = None
+    collated: Any = None
+    split_item: Callable[[Any], tuple[Any, Any]] = dataset_items.split_item
 
     def __len__(self) -> int:
         return len(self.labels)
@@ -85,14 +93,44 @@ class Batch:
             else:
                 yield Batch(self.inputs[part], labels[part])
 
+    def join(self) -> Any:
+        """Return inputs and labels in the dataset's own form, with its other entries. Arrays give a pair."""
+        if self.collated is None:
+            return [self.inputs, unwrap_labels(self.labels)]
+        given, given_labels = self.split_item(self.collated)
+        new = {id(given): self.inputs, id(given_labels): unwrap_labels(self.labels)}
+        if isinstance(given, dict):
+            new |= {id(value): self.inputs[name] for name, value in given.items()}
+        elif isinstance(given, tuple):
+            new |= dict(zip(map(id, given), self.inputs, strict=True))
+        if isinstance(self.collated, Mapping):
+            return {name: new.get(id(value), value) for name, value in self.collated.items()}
+        if isinstance(self.collated, tuple | list):
+            values: list[Any] = [new.get(id(value), value) for value in self.collated]
+            return type(self.collated)(*values) if hasattr(self.collated, "_fields") else values
+        return self.inputs  # a graph holds its own labels
+
     def feed(self, module: nn.Module, feeds_labels: bool) -> Any:
-        """Return the module's output for these inputs."""
+        """Return the module's output for these inputs, on the device of the labels. Its last layer may be elsewhere."""
+        labels = self.labels if isinstance(self.labels, Tensor) else list_tensors(self.labels.value)[0]
+        return _move_outputs(self._call(module, feeds_labels), labels.device)
+
+    def _call(self, module: nn.Module, feeds_labels: bool) -> Any:
         more = {"labels": unwrap_labels(self.labels)} if feeds_labels else {}
         if self.inferer is not None:
             return self.inferer(self.inputs, module, **more)
         if type(self.inputs) not in (dict, list, tuple) or _takes_container(module, self.inputs):
             return module(self.inputs, **more)
         return module(**self.inputs, **more) if isinstance(self.inputs, dict) else module(*self.inputs, **more)
+
+
+def _move_outputs(outputs: Any, device: torch.device) -> Any:
+    """Move the tensors in plain containers. Models of transformers return their own classes on the inputs' device."""
+    if type(outputs) is dict:
+        return {name: _move_outputs(each, device) for name, each in outputs.items()}
+    if type(outputs) in (list, tuple):
+        return type(outputs)(_move_outputs(each, device) for each in outputs)
+    return outputs.to(device) if isinstance(outputs, Tensor) else outputs
 
 
 def _takes_container(module: nn.Module, inputs: Inputs) -> bool:

@@ -24,10 +24,16 @@ from flobc.frameworks.pytorch.batch_cache import BatchCache, copy_batch
 from flobc.frameworks.pytorch.batches import Batch, Inferer
 from flobc.frameworks.pytorch.determinism import build_generator, own_randomness
 from flobc.frameworks.pytorch.nested_labels import Labels, NestedLabels, list_tensors, map_tensors, unwrap_labels
-from flobc.privacy.default_generators import mixing_seeds, seed_defaults, seed_generator, validate_still_secret
-from flobc.privacy.secret_seed import SecretSeed, get_public_seed
+from flobc.privacy.default_generators import (
+    derive_child_seed,
+    mixing_seeds,
+    seed_defaults,
+    seed_generator,
+    validate_still_secret,
+)
+from flobc.privacy.secret_seed import get_public_seed
 from flobc.task_api.dataset_items import describe_item, read_item
-from flobc.task_api.dataset_seeds import derive_public_seed, seed_own_generators
+from flobc.task_api.dataset_seeds import seed_own_generators
 from flobc.task_api.task import DatasetExamples
 
 _Request = tuple[list[int], int | None]
@@ -81,7 +87,9 @@ class DatasetBatches:
                 f"The sampler's weights of a trainer's {self.examples!r} range from {weights.min():g} to "
                 f"{weights.max():g}; give finite weights, of which none is negative and some are positive."
             )
-        generator = np.random.default_rng(_derive(get_public_seed(self.seed or 0), f"sampler {next(self._steps)}"))
+        generator = np.random.default_rng(
+            derive_child_seed(get_public_seed(self.seed or 0), f"sampler {next(self._steps)}")
+        )
         return torch.split(torch.from_numpy(generator.choice(len(self), sum(sizes), p=weights / weights.sum())), sizes)
 
     def validate_sample(self, size: int) -> None:
@@ -106,7 +114,9 @@ class DatasetBatches:
         requests: list[_Request] = []
         for part in parts:
             indices = self.examples.indices[part.numpy()].tolist()
-            requests.append((indices, None if is_fixed else _derive(self.seed or 0, f"batch {next(self._steps)}")))
+            requests.append(
+                (indices, None if is_fixed else derive_child_seed(self.seed or 0, f"batch {next(self._steps)}"))
+            )
         generator = build_generator(self.seed or 0)
         for batch in self._load(requests):
             yield batch if self.window is None else _cut_window(batch, self.window, generator)
@@ -135,7 +145,7 @@ class DatasetBatches:
         """
         indices = self.examples.indices.tolist()
         plain = _read_all(self.examples, [([index], 0) for index in indices])
-        seeds = [_derive(0, f"{salt.hex()} {_compute_digest(self.examples, each)}") for [each] in plain]
+        seeds = [derive_child_seed(0, f"{salt.hex()} {_compute_digest(self.examples, each)}") for [each] in plain]
         requests: list[_Request] = [([index], seed) for index, seed in zip(indices, seeds, strict=True)]
         for index, seed, [collated] in zip(indices, seeds, _read_all(self.examples, requests), strict=True):
             yield self._convert(collated, [index]), seed
@@ -144,7 +154,8 @@ class DatasetBatches:
         inputs, labels = map_tensors(self.examples.split_item(collated), lambda tensor: tensor.as_subclass(Tensor))
         if isinstance(inputs, Tensor) and self.shape is not None:
             inputs = inputs.reshape(len(inputs), *self.shape)
-        return Batch(map_tensors(inputs, self._move), self._convert_labels(labels, indices))
+        moved = map_tensors(inputs, self._move)
+        return Batch(moved, self._convert_labels(labels, indices), None, collated, self.examples.split_item)
 
     def _convert_labels(self, labels: Any, indices: Sequence[int]) -> Labels:
         if isinstance(labels, Tensor):
@@ -200,10 +211,6 @@ def _validate_naming(
         raise DataError(f"{error} See {named}.") from error
 
 
-def _derive(seed: int, label: str) -> int:
-    return seed.derive(label) if isinstance(seed, SecretSeed) else derive_public_seed(seed, label)
-
-
 def _compute_digest(examples: DatasetExamples, collated: Any) -> str:
     hasher = hashlib.sha256()
     for tensor in list_tensors(examples.split_item(collated)):
@@ -225,7 +232,7 @@ def _cut_window(batch: Batch, inferer: Inferer, generator: torch.Generator) -> B
             width = wanted if wanted and 0 < wanted < size else size
             start = int(torch.randint(size - width + 1, (), generator=generator))
             window.append(slice(start, start + width))
-    return Batch(batch.inputs[tuple(window)], batch.labels[tuple(window)], inferer)
+    return replace(batch, inputs=batch.inputs[tuple(window)], labels=batch.labels[tuple(window)], inferer=inferer)
 
 
 def _read_all(examples: DatasetExamples, requests: Sequence[_Request]) -> Iterator[list[Any]]:
@@ -288,7 +295,7 @@ class _Reader(Dataset[list[Any] | DataError]):
     def _read(self, indices: Sequence[int], seed: int) -> list[Any]:
         seed_defaults(seed)
         owners = (self._dataset, self._collate_fn)
-        seed_own_generators(owners, lambda generator, label: seed_generator(generator, _derive(seed, label)))
+        seed_own_generators(owners, lambda generator, label: seed_generator(generator, derive_child_seed(seed, label)))
         return [read_item(self._dataset, index) for index in indices]
 
     def _collate(self, items: list[Any], indices: Sequence[int]) -> Any:

@@ -5,9 +5,8 @@ from the same generator at the same time, neither gets a reproducible sequence. 
 a :class:`RandomStream`. The stream first waits until no other thread draws. Then it sets all default generators to the
 state of its own sequence, and restores them afterwards. This works for every operation and device.
 
-Most models draw no random numbers, or only in ``torch.nn.Dropout``. They run in parallel and never wait, because
-:class:`SeededDropout` takes its masks from a generator of the current call.
-:func:`~flobc.frameworks.pytorch.model_probe.probe` finds out whether other parts of a model draw random numbers.
+Models that draw no random numbers run in parallel and never wait.
+:func:`~flobc.frameworks.pytorch.model_probe.probe` finds out whether a model draws any.
 
 The result of a sum depends on how many threads compute it. So a worker pool for training calls :func:`single_threaded`
 in each worker.
@@ -24,7 +23,7 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.autograd.graph import Node
 from torch.overrides import TorchFunctionMode
 
@@ -183,44 +182,3 @@ def _list_nodes(loss: Tensor) -> set[Node]:
             nodes.add(node)
             waiting += [child for child, _ in node.next_functions]
     return nodes
-
-
-class GeneratorSlot:
-    """Holds the random generator of the current call, so that modules can use it."""
-
-    def __init__(self) -> None:
-        self.generator: torch.Generator | None = None
-
-
-class SeededDropout(nn.Dropout):
-    """``torch.nn.Dropout`` that takes its mask from the generator of the current call.
-
-    **Source**: Srivastava et al. 2014, in the inverted form of ``torch.nn.Dropout``.
-    """
-
-    slot: GeneratorSlot
-
-    def forward(self, input: Tensor) -> Tensor:
-        """During training, set each element to 0 with probability ``p`` and scale up the others."""
-        if not self.training or self.p == 0.0:
-            return input
-        keep = 1.0 - self.p
-        generator = self.slot.generator
-        if generator is not None and generator.device.type != input.device.type:
-            generator = None  # torch then uses its default generator, and the probe notices this
-        mask = torch.empty_like(input).bernoulli_(keep, generator=generator)
-        if keep > 0.0:
-            mask.div_(keep)
-        return input.mul_(mask) if self.inplace else input * mask
-
-
-def seed_dropout(module: nn.Module, slot: GeneratorSlot) -> None:
-    """Turn every ``torch.nn.Dropout`` inside ``module`` into a :class:`SeededDropout`, in place.
-
-    The objects stay the same, so references to them and to their ``p`` remain valid. Subclasses and other kinds of
-    dropout draw from the default generators.
-    """
-    for part in module.modules():
-        if type(part) is nn.Dropout:
-            part.__class__ = SeededDropout
-            part.slot = slot  # type: ignore[assignment]

@@ -9,42 +9,52 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING
 
+from flobc.config import value_types
 from flobc.errors import UsageError
 
 if TYPE_CHECKING:
     import torch
 
-_CHOICES = ("auto", "cpu", "cuda")
 _chosen = "cpu"
 
 
 def set_device(name: str) -> None:
-    """Choose the device for all torch tasks of this process: ``auto`` (a GPU if there is one), ``cpu`` or ``cuda``.
+    """Choose the device for all torch tasks of this process: ``cpu``, ``cuda``, ``cuda:N``, or ``auto`` for any GPU.
 
     Results are bit-identical only between devices of one family. For a run that must be repeatable elsewhere, use
     ``cpu``, the default.
 
-    **Raises** UsageError for another name, or for ``cuda`` without a GPU.
+    **Raises** UsageError for another name, or for a GPU that does not exist.
     """
     global _chosen  # noqa: PLW0603 - a setting of the process, like torch's own
-    if name not in _CHOICES:
-        raise UsageError(f"The device must be one of {', '.join(_CHOICES)}, not {name!r}.")
-    if name == "cuda" and _find_device(name).type != "cuda":
-        raise UsageError("The device cuda was requested, but torch finds no GPU here; use cpu or auto.")
+    name = value_types.device().read("The device", name)
+    if name.startswith("cuda"):
+        _find_device(name)
     _chosen = name
 
 
 def get_device() -> torch.device:
-    """Return the device chosen by :func:`set_device`."""
-    return _find_device(_chosen)
+    """Return the device chosen by :func:`set_device`. A GPU also becomes the one that ``.cuda()`` means here."""
+    import torch  # noqa: PLC0415 - takes seconds and half a gigabyte
+
+    device = _find_device(_chosen)
+    if device.type == "cuda":
+        torch.cuda.set_device(device)  # each thread has its own current GPU
+    return device
 
 
 @functools.cache
 def _find_device(name: str) -> torch.device:
-    import torch  # noqa: PLC0415 - takes seconds and half a gigabyte
+    import torch  # noqa: PLC0415 - as above
 
-    if name == "cpu" or not torch.cuda.is_available():
+    count = torch.cuda.device_count() if name != "cpu" and torch.cuda.is_available() else 0
+    if not (count or name.startswith("cuda")):
         return torch.device("cpu")
+    index = int(name.partition(":")[2] or 0)
+    if index >= count:
+        found = f"no GPU after cuda:{count - 1}; name another" if count else "no GPU here; use cpu or auto"
+        raise UsageError(f"The device {name} was requested, but torch finds {found}.")
     torch.backends.cudnn.deterministic = True
     torch.backends.cudnn.benchmark = False
-    return torch.device("cuda")
+    torch.cuda.init()  # type: ignore[no-untyped-call]  # only then do its generators exist, and get seeds
+    return torch.device("cuda", index)

@@ -19,6 +19,7 @@ from flobc.frameworks.pytorch.huggingface_files import (
 )
 from flobc.frameworks.pytorch.keras_models import is_of_keras, unwrap_keras, wrap_keras
 from flobc.frameworks.pytorch.model_factory import ModelFactory, compute_digest, view_as_floats
+from flobc.frameworks.pytorch.placement import get_local
 from flobc.protocol.genesis import ModelSpec, place_tensors
 from flobc.task_api.task import Examples, Vector
 
@@ -108,7 +109,13 @@ def encode_module(module: nn.Module) -> bytes:
     from safetensors.torch import save  # noqa: PLC0415 - not needed to learn
 
     state = wrap_keras(module).state_dict()
-    return save({name: tensor.clone().contiguous() for name, tensor in state.items() if isinstance(tensor, Tensor)})
+    return save(
+        {
+            name: get_local(tensor).to("cpu", copy=True).contiguous()
+            for name, tensor in state.items()
+            if isinstance(tensor, Tensor)
+        }
+    )
 
 
 def _save_other(module: nn.Module, directory: Path) -> None:

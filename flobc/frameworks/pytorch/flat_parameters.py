@@ -12,15 +12,16 @@ import torch
 from torch import Tensor, nn
 
 from flobc.frameworks.pytorch.batches import LARGE_MODEL
-from flobc.frameworks.pytorch.determinism import GeneratorSlot, RandomStream, build_generator, seed_dropout
+from flobc.frameworks.pytorch.determinism import RandomStream
 from flobc.frameworks.pytorch.model_factory import ModuleState, compute_digest, find_dtype, view_as_floats
 from flobc.frameworks.pytorch.model_probe import ModelTraits
+from flobc.frameworks.pytorch.placement import find_device, is_distributed, list_sharded, place_module
 from flobc.host.process_memory import release_freed_memory
 from flobc.task_api.task import ModelInfo, TensorInfo, Vector
 
 
 class Converted(NamedTuple):
-    """A tensor that is not float32, and its ranges in the flat vector and in the flat gradient."""
+    """A tensor that cannot be a view, and its ranges in the flat vector and in the flat gradient."""
 
     tensor: Tensor
     view: Tensor
@@ -33,28 +34,26 @@ class FlatModule:
     ``flat`` is the vector, and ``gradient`` its gradient. ``trained`` and ``gradients`` are the parts of ``flat`` and
     ``gradient`` that belong to learnt tensors. ``size`` counts the numbers of all tensors, frozen ones included.
 
-    Tensors of another dtype than float32 cannot be views (:class:`Converted`). The vector holds their values as
-    float32. Before each step, the values of weights are rounded to the tensor's dtype and copied into the module.
+    Tensors of another dtype or device, and sharded ones, cannot be views (:class:`Converted`). The vector holds
+    copies. Before each step, the values of weights are rounded to the tensor's dtype and copied into the module.
     Running statistics are copied before the first step, and back after the last one, because the module changes them.
     """
 
-    def __init__(
-        self, module: nn.Module, info: ModelInfo, traits: ModelTraits, device: torch.device, frozen: dict[str, Tensor]
-    ) -> None:
-        """Build a replica. The first replica on a ``device`` adds its frozen tensors to ``frozen``.
+    def __init__(self, module: nn.Module, info: ModelInfo, traits: ModelTraits, frozen: dict[str, Tensor]) -> None:
+        """Build a replica. The first replica adds its frozen tensors to ``frozen``.
 
         Later replicas share these tensors.
         """
-        self.module = module.to(device)
-        self._slot = GeneratorSlot()
+        self.module = place_module(module)
+        device = find_device(module)
+        self._sharded = list_sharded(module)
         self._stream: RandomStream | None = None
         self.recomputes = traits.recomputes
-        if not traits.recomputes:
-            seed_dropout(self.module, self._slot)
         self.flat = torch.empty(info.size, dtype=torch.float32, device=device)
         self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
         self._host = self.flat.numpy() if device.type == "cpu" else None
         self._views: list[tuple[Tensor, Tensor, int]] = []
+        self._gradient_views: list[tuple[Tensor, Tensor]] = []
         self._buffers: list[tuple[nn.Module, str, Tensor, Tensor]] = []
         self.converted: list[Converted] = []
         self._shared: list[TensorInfo] = []
@@ -62,9 +61,9 @@ class FlatModule:
         self._rounded = [item for item in self.converted if item.tensor.requires_grad]
         self._state = ModuleState(self.module, lasting)
         self.dtype = find_dtype(self.module)
-        runs = _find_trained_runs(info, traits.moving)
-        self.trained = [self.flat[start:stop] for start, stop in runs]
-        self.gradients = [self.gradient[start:stop] for start, stop in runs]
+        self._runs = _find_trained_runs(info, traits.moving)
+        self.trained = [self.flat[start:stop] for start, stop in self._runs]
+        self.gradients = [self.gradient[start:stop] for start, stop in self._runs]
         self.size = info.total_size
         if self.size >= LARGE_MODEL:
             gc.collect()  # modules of trial steps are garbage now, and refer to themselves
@@ -81,18 +80,21 @@ class FlatModule:
                 view = self.flat[start:stop].view(tensor.shape)
                 view.copy_(view_as_floats(attribute))
                 gradient = self.gradient[start:stop].view(tensor.shape)
-                if attribute.dtype != torch.float32:
+                if not self._can_view(attribute):
                     self.converted.append(Converted(attribute, view, gradient))
                 else:
                     # Set ``data`` instead of replacing the tensor, so that tied tensors stay tied.
                     attribute.data = view
                     self._views.append((attribute, view, view.data_ptr()))
                     if attribute.requires_grad:
-                        attribute.grad = gradient
+                        self._gradient_views.append((attribute, gradient))
                 if not attribute.requires_grad:
                     owner, _, leaf = tensor.name.rpartition(".")
                     self._buffers.append((self.module.get_submodule(owner), leaf, attribute, view))
                 yield attribute
+
+    def _can_view(self, tensor: Tensor) -> bool:
+        return tensor.dtype == torch.float32 and tensor.device == self.flat.device and not is_distributed(tensor)
 
     def _share(self, info: ModelInfo, frozen: dict[str, Tensor]) -> Iterator[Tensor]:
         """Replace frozen tensors by the first replica's tensors. Yield every replaced tensor.
@@ -103,7 +105,8 @@ class FlatModule:
         for tensor in info.tensors:
             shared = state[tensor.name] if tensor.kind == "frozen" else None
             if shared is not None and (isinstance(shared, nn.Parameter) or shared.is_floating_point()):
-                shared.data = frozen.setdefault(tensor.name, shared.data)
+                if not is_distributed(shared):
+                    shared.data = frozen.setdefault(tensor.name, shared.data)
                 self._shared.append(tensor)
                 yield shared
 
@@ -120,6 +123,8 @@ class FlatModule:
 
     def restore(self, vector: Vector, seed: int) -> None:
         """Do the same as :meth:`load`, but keep freed memory, because the next call follows at once."""
+        for part in self._sharded:
+            part.reshard()  # after a pass without gradient, FSDP2 would compute with its gathered copy again
         self._state.restore(seed)
         self._keep_views()
         if self._host is not None:
@@ -152,17 +157,26 @@ class FlatModule:
         with torch.no_grad():
             for owner, leaf, buffer, view in self._buffers:
                 attribute = getattr(owner, leaf)
-                if attribute is not buffer or attribute.dtype != torch.float32:  # reassigned, or not a view
+                if attribute is not buffer or not self._can_view(attribute):  # reassigned, or not a view
                     view.copy_(view_as_floats(attribute))
         if self._host is not None:
             return self._host.copy()
         return self.flat.cpu().numpy()
+
+    def has_learnt(self, start: Vector) -> bool:
+        """Return whether a learnt tensor differs from its value in ``start``. **Shapes**: (D,)."""
+        self._keep_views()
+        pairs = zip(self.trained, self._runs, strict=True)
+        return not all(np.array_equal(part.cpu().numpy(), start[slice(*run)]) for part, run in pairs)
 
     def differentiate(self, loss: Tensor) -> None:
         """Compute the gradients of ``loss``."""
         self.gradient.zero_()
         for item in self.converted:
             item.tensor.grad = None
+        for parameter, gradient in self._gradient_views:
+            if parameter.grad is not gradient:  # ``zero_grad`` of a loop or of the module removes it
+                parameter.grad = gradient
         loss.backward()  # type: ignore[no-untyped-call]
 
     def collect(self) -> None:
@@ -179,20 +193,17 @@ class FlatModule:
         """Copy the weights that are not views from the module to the vector, the reverse of :meth:`round_weights`."""
         with torch.no_grad():
             for item in self._rounded:
-                item.view.copy_(view_as_floats(item.tensor))
+                trained = view_as_floats(item.tensor).to(self.flat.device)
+                # Keep what rounding has hidden from the module, or the update would contain the rounding error.
+                item.view.sub_(item.view.to(trained.dtype)).add_(trained)
 
     @contextmanager
-    def seeded(self, seed: int, draws: bool, *, dropout_seed: int) -> Iterator[None]:
-        """Context manager: all random numbers that the module draws inside ``drawing`` come from ``seed``.
-
-        Only the masks of ``nn.Dropout`` come from ``dropout_seed``. They protect nothing, so this seed may be public.
-        """
-        self._slot.generator = build_generator(dropout_seed, self.flat.device)
+    def seeded(self, seed: int, draws: bool) -> Iterator[None]:
+        """Context manager: all random numbers that the module draws inside ``drawing`` come from ``seed``."""
         self._stream = RandomStream(seed) if draws else None
         try:
             yield
         finally:
-            self._slot.generator = None
             self._stream = None
 
     def drawing(self) -> AbstractContextManager[None]:

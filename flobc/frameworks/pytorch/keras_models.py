@@ -1,49 +1,33 @@
-"""Make a model of Keras 3 behave like any torch module.
+"""Give a model of Keras 3 the interface of a torch module.
 
 With the torch backend, such a model is a module only in name. The names of its tensors count the layers of the whole
-process, it ignores ``train()`` and ``eval()``, and its layers do not see tensors that ``torch.func`` puts in. So
-:class:`KerasModule` owns the tensors, and hands them to Keras's ``stateless_call``.
+process, and it ignores ``train()`` and ``eval()``. :class:`KerasModule` lists the same tensors under stable names.
 """
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from flobc.errors import UsageError
+from flobc.frameworks.pytorch.placement import find_device
 
 _TORCH_NAMES = {"moving_mean": "running_mean", "moving_variance": "running_var"}
 """The chain recognises a variance, which must never become negative, by torch's name."""
-_SEEDS = 2**30
-"""Keras adds the two numbers of a generator's state as int32."""
-
-
-class _AddPenalty(torch.autograd.Function):
-    """Passes outputs on, and lets ``penalty`` get the gradient that it would have as a term of their loss."""
-
-    generate_vmap_rule = True
-
-    @staticmethod
-    def forward(outputs: Tensor, _penalty: Tensor) -> Tensor:
-        return outputs.clone()
-
-    @staticmethod
-    def setup_context(ctx: Any, inputs: Any, output: Any) -> None:
-        """Keep nothing. ``torch.func`` requires this method."""
-
-    @staticmethod
-    def backward(_context: Any, *gradients: Tensor) -> tuple[Tensor, Tensor]:
-        return gradients[0], gradients[0].new_ones(())
+_UNSTABLE = re.compile(r"_\d+|\.")
+"""Keras numbers unnamed weights and layers through the whole process. Torch allows no dot in a name."""
 
 
 class KerasModule(nn.Module):
     """A built model of Keras. The tensor ``weights.N.NAME`` is number N of the model's ``weights``.
 
-    **Raises** UsageError if the model is not built, or has a constraint.
+    **Raises** UsageError if the model is not built.
     """
 
     def __init__(self, model: Any) -> None:
@@ -52,52 +36,34 @@ class KerasModule(nn.Module):
             raise UsageError("The Keras model has no weights yet; begin it with keras.Input, or call it on an example.")
         self.get_model: Callable[[], Any] = lambda: model  # an attribute would make it a submodule
         self.weights = nn.ModuleList()
-        self._places: dict[int, tuple[int, str]] = {}
-        for index, weight in enumerate(model.weights):
-            if weight.constraint is not None:
-                raise UsageError(f"Only optimizers of Keras apply the constraint of {weight.path}; remove it.")
-            name = _TORCH_NAMES.get(weight.name, weight.name)
-            holder = nn.Module()
-            if weight.trainable:
-                holder.register_parameter(name, nn.Parameter(weight.value.detach()))
-            else:
-                holder.register_buffer(name, weight.value.detach())
-            self.weights.append(holder)
-            self._places[id(weight)] = (index, name)
+        for weight in model.weights:
+            name = _TORCH_NAMES.get(weight.name, _UNSTABLE.sub("", weight.name))
+            self._add(name, weight.value, is_trained=weight.trainable)
+        for path, buffer in model.named_buffers():  # of torch modules inside the model
+            self._add(path.rpartition(".")[2], buffer, is_trained=False)
+        self.seeds = [variable.value for variable in list_seeds(model)]  # so that they are reset with the module
+
+    def _add(self, name: str, tensor: Any, *, is_trained: bool) -> None:
+        holder = nn.Module()
+        (holder.register_parameter if is_trained else holder.register_buffer)(name, tensor)
+        self.weights.append(holder)
 
     def forward(self, *inputs: Tensor, **named: Tensor) -> Any:
-        """Return the model's outputs. Their gradient includes regularizers and ``add_loss``."""
-        model = self.get_model()
-        trained = [self._get_value(variable) for variable in model.trainable_variables]
-        others = [self._get_value(variable) for variable in model.non_trainable_variables]
-        given = named or (inputs[0] if len(inputs) == 1 else list(inputs))
-        outputs, changed, penalties = model.stateless_call(
-            trained, others, given, training=self.training, return_losses=True
-        )
-        with torch.no_grad():
-            for old, new in zip(others, changed, strict=True):
-                if self.training and new is not old:
-                    old.copy_(new)
-        if not (penalties and torch.is_grad_enabled()):  # differential privacy takes gradients in evaluation mode
-            return outputs
-        if not isinstance(outputs, Tensor):
-            raise UsageError("A Keras model with regularizers must have one output; concatenate its outputs.")
-        return _AddPenalty.apply(outputs, sum(penalty.sum() for penalty in penalties))  # type: ignore[no-untyped-call]
+        """Return the model's outputs."""
+        with using_keras_device(find_device(self)):
+            return self.get_model()(named or (inputs[0] if len(inputs) == 1 else list(inputs)), training=self.training)
 
-    def _get_value(self, variable: Any) -> Any:
-        if id(variable) in self._places:
-            index, name = self._places[id(variable)]
-            return getattr(self.weights[index], name)
-        if self.training and variable.name == "seed_generator_state":  # or all trainings would draw the same numbers
-            return torch.randint_like(variable.value, _SEEDS)
-        return variable.value.detach().clone()
 
-    def restore(self) -> Any:
-        """Return the model of Keras with this module's values."""
-        model = self.get_model()
-        for weight in model.weights:
-            weight.assign(self._get_value(weight).detach())
-        return model
+def list_seeds(model: Any) -> list[Any]:
+    """Return the variables that hold the states of a model's random generators."""
+    return [variable for variable in model.variables if variable.name == "seed_generator_state"]
+
+
+def using_keras_device(device: torch.device) -> AbstractContextManager[object]:
+    """Context manager: if Keras is in use, let it create tensors on ``device``. By default it takes the first GPU."""
+    keras = sys.modules.get("keras")
+    is_used = keras is not None and hasattr(keras, "device") and keras.backend.backend() == "torch"
+    return keras.device(str(device)) if keras and is_used else nullcontext()
 
 
 def is_of_keras(model: object) -> bool:
@@ -116,4 +82,4 @@ def wrap_keras(module: nn.Module) -> nn.Module:
 
 def unwrap_keras(module: nn.Module) -> Any:
     """Return the object of the user's own library: the reverse of :func:`wrap_keras`."""
-    return module.restore() if isinstance(module, KerasModule) else module
+    return module.get_model() if isinstance(module, KerasModule) else module

@@ -1,8 +1,9 @@
-"""Recognise the losses of torch and MONAI, whose definitions say what a model's outputs and labels mean."""
+"""Recognise the losses of torch, MONAI and Keras, whose definitions say what a model's outputs and labels mean."""
 
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -87,6 +88,8 @@ class GivenLoss:
         return plain if inspect.isroutine(plain) else type(plain)
 
     def _list_arguments(self, outputs: Any, labels: Labels) -> list[Any]:
+        if _is_of_keras(self.given):
+            return [unwrap_labels(labels), outputs]
         if self.function is not None and self.answers == "classes":
             return [find_scores(outputs), require_tensor(labels)]
         if self.function is not None:
@@ -157,7 +160,22 @@ def _recognise(given: Measure) -> GivenLoss:
             return GivenLoss(given, answers, function)
     if isinstance(given, nn.Module) and type(given).__module__.startswith("monai.losses"):
         return GivenLoss(given, _read_monai_options(given))
-    return GivenLoss(given)
+    return GivenLoss(given, _read_keras_options(given) if _is_of_keras(given) else None)
+
+
+def _is_of_keras(loss: object) -> bool:
+    """Return whether this is a loss of Keras, which takes the labels first."""
+    is_function = str(getattr(loss, "__module__", "")).startswith("keras.")
+    return is_function or isinstance(loss, getattr(sys.modules.get("keras"), "Loss", ()))
+
+
+def _read_keras_options(loss: Any) -> Answers | None:
+    name = type(loss).__name__
+    if name in ("SparseCategoricalCrossentropy", "CategoricalCrossentropy"):
+        return "classes" if loss.get_config()["from_logits"] else "class_probabilities"
+    if name == "BinaryCrossentropy":
+        return "flags" if loss.get_config()["from_logits"] else "flag_probabilities"
+    return "numbers" if name in ("MeanSquaredError", "MeanAbsoluteError", "Huber", "LogCosh") else None
 
 
 def _read_monai_options(loss: nn.Module) -> Answers | None:

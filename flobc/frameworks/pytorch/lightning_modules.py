@@ -1,28 +1,37 @@
-"""Train a ``LightningModule`` with Lightning's ``Trainer``, so that its own steps, optimizers and hooks apply."""
+"""Train a ``LightningModule`` with Lightning's ``Trainer``, and apply its batch hooks in evaluations."""
 
 from __future__ import annotations
 
 import logging
 import sys
 import warnings
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
-from functools import cache, partial
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import cache
 from importlib import import_module
 from typing import Any
 
+import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from flobc.errors import UsageError, describe_origin
-from flobc.frameworks.pytorch.batches import Batches
-from flobc.frameworks.pytorch.determinism import own_randomness
-from flobc.task_api.task import DatasetExamples, Examples, TrainSettings
-
-logger = logging.getLogger(__name__)
+from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.frameworks.pytorch.batches import Batch, Batches
+from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
+from flobc.frameworks.pytorch.nested_labels import NestedLabels, map_tensors
+from flobc.frameworks.pytorch.placement import find_device
+from flobc.task_api.task import TrainSettings
 
 _TRIAL_STEPS = 1000
-"""The length of a training that never starts. Schedulers need room for their phases."""
+"""The length of an epoch that never starts. Schedulers need room for their phases."""
+_BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+_REFUSED = (
+    *("accelerator", "devices", "num_nodes", "strategy", "plugins"),
+    *("min_epochs", "min_steps", "fast_dev_run", "enable_checkpointing", "train_dataloaders", "datamodule"),
+)
+_QUIET = dict.fromkeys(("logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary"), False)
+_CHECKPOINT = "round.ckpt"
+"""Lightning requires a path. No such file is written."""
 
 
 def find_lightning(module: nn.Module) -> Any:
@@ -34,108 +43,219 @@ def find_lightning(module: nn.Module) -> Any:
     return None
 
 
-class BatchForm:
-    """Remembers the last batch read from ``examples``, because ``training_step`` expects the dataset's form."""
+def has_batch_hooks(module: nn.Module) -> bool:
+    """Return whether this is a module of Lightning that changes its batches."""
+    lightning = find_lightning(module)
+    return lightning is not None and any(
+        getattr(type(module), name) is not getattr(lightning.LightningModule, name) for name in _BATCH_HOOKS
+    )
 
-    def __init__(self, examples: Examples) -> None:
-        self._last: tuple[Any, Any, Any] | None = None
-        if isinstance(examples, DatasetExamples):
-            examples = examples[:]
-            examples.split_item = partial(self._split, examples.split_item)
-        self.examples = examples
 
-    def _split(self, split: Callable[[Any], tuple[Any, Any]], batch: Any) -> tuple[Any, Any]:
-        self._last = (batch, *split(batch))
-        return self._last[1:]
+def apply_batch_hooks(module: Any, batch: Batch) -> Batch:
+    """Return the batch that a ``validation_step`` of the module would get. Other modules get it as it is."""
+    if not has_batch_hooks(module):
+        return batch
+    module.trainer = _get_validating_trainer(find_lightning(module))  # hooks ask it whether to augment
+    # A copy, because a hook may work in place, and a batch may share its memory with the examples.
+    whole = map_tensors(batch.join(), lambda tensor: tensor.to("cpu", copy=True))
+    whole = module.transfer_batch_to_device(module.on_before_batch_transfer(whole, 0), find_device(module), 0)
+    inputs, labels = batch.split_item(module.on_after_batch_transfer(whole, 0))
+    if isinstance(batch.labels, NestedLabels) and not isinstance(labels, Tensor):
+        labels = replace(batch.labels, value=labels)
+    return Batch(inputs, labels, batch.inferer)
 
-    def restore(self, inputs: Any, labels: Tensor) -> Any:
-        """Return the last batch with these inputs and labels, which are converted and may be cut to a window."""
-        if self._last is None:
-            return inputs, labels
-        batch, given, given_labels = self._last
-        self._last = None
-        new = {id(given): inputs, id(given_labels): labels}
-        if isinstance(given, dict):
-            new |= {id(value): inputs[name] for name, value in given.items()}
-        elif isinstance(given, tuple):
-            new |= dict(zip(map(id, given), inputs, strict=True))
-        if isinstance(batch, Mapping):
-            return {name: new.get(id(value), value) for name, value in batch.items()}
-        if isinstance(batch, tuple | list):
-            values: list[Any] = [new.get(id(value), value) for value in batch]
-            return type(batch)(*values) if hasattr(batch, "_fields") else values
-        return inputs  # a graph holds its own labels
+
+@cache
+def _get_validating_trainer(lightning: Any) -> Any:
+    trainer = _build_trainer(lightning, torch.device("cpu"), {})
+    trainer.validating = True
+    return trainer
 
 
 @dataclass(eq=False)
 class _Loader:
-    """The batches of a round, with the length from which Lightning computes schedules."""
+    """The batches of an epoch, in the dataset's own form."""
 
     batches: Batches
-    form: BatchForm | None
 
     def __len__(self) -> int:
         return len(self.batches)
 
     def __iter__(self) -> Iterator[Any]:
-        return (pair if self.form is None else self.form.restore(*pair) for pair in self.batches)
+        return (batch.join() for batch in self.batches.select())
 
 
-def fit_lightning(module: Any, batches: Batches, settings: TrainSettings, form: BatchForm | None = None) -> None:
-    """Train for one round, which is one epoch for Lightning. Apply learning rate, clipping, autocast and FedProx."""
-    mu = settings.proximal_mu
-    anchors = {weight: weight.detach().clone() for weight in module.parameters() if mu and weight.requires_grad}
-    hooks = {
-        "on_train_start": lambda trainer, _: _adapt_optimizers(trainer, settings),
-        "on_before_optimizer_step": lambda _, __, optimizer: _add_proximal_gradient(optimizer, anchors, mu),
-    }
-    _fit(module, _Loader(batches, form), settings, hooks)
+@dataclass
+class LightningLoop(LibraryLoop):
+    """Lightning's ``Trainer``, with ``options`` as its arguments. ``val_dataloaders`` among them goes to ``fit``."""
+
+    options: Mapping[str, Any]
+    name = "Lightning's Trainer"
+    limit = "max_epochs or max_steps"
+
+    def find_learning_rate(self, module: Any) -> float | None:
+        """Return the rate of the first group of parameters before any scheduler. Adafactor may have none."""
+        groups = []
+
+        def read(trainer: Any, _: object) -> None:
+            groups.append(trainer.optimizers[0].param_groups[0])
+            trainer.should_stop = True
+
+        try:
+            self._build(module, TrainSettings(), on_fit_start=read).fit(module, range(_TRIAL_STEPS))
+        except FlobcError:
+            raise
+        except Exception as error:  # the user's own hooks may raise anything
+            if not groups:  # later hooks may expect the results of a training
+                name = type(module).__name__
+                raise UsageError(f"Lightning cannot set up {name} ({describe_origin(error)}).") from error
+        return float(groups[0].get("max_lr", groups[0].get("initial_lr", groups[0].get("lr"))) or 0) or None
+
+    def _fit(self, module: Any, this: Round) -> None:
+        hooks = _RoundHooks(module, this)
+        trainer = self._build(
+            module,
+            this.settings,
+            on_train_start=hooks.resume,
+            on_before_optimizer_step=hooks.add_proximal_gradient,
+            on_train_epoch_end=hooks.count_epoch,
+        )
+        stored = this.progress.checkpoint
+        trainer.strategy.checkpoint = stored
+        try:
+            validation = self.options.get("val_dataloaders")
+            trainer.fit(module, _Loader(this.open_epoch()), validation, ckpt_path=_CHECKPOINT if stored else None)
+        except find_lightning(module).utilities.exceptions.MisconfigurationException as error:
+            advice = "; trainers run validation_step only with val_dataloaders in fit_options" * (
+                "monitor" in str(error)
+            )
+            raise UsageError(f"Lightning cannot train {type(module).__name__} ({error}){advice}.") from error
+        trainer.save_checkpoint(_CHECKPOINT)
+        frozen = [name for name, weight in module.named_parameters() if not weight.requires_grad]
+        this.progress.checkpoint = {**trainer.strategy.checkpoint, "frozen_parameters": frozen}
+        is_at_limit = trainer.current_epoch == trainer.max_epochs or 0 <= trainer.max_steps <= trainer.global_step
+        # EarlyStopping runs after all other callbacks, when the round has already asked to stop.
+        is_stopped = hooks.is_stopped or any(each.stopped_epoch for each in trainer.early_stopping_callbacks)
+        this.progress.has_ended = is_at_limit or is_stopped
+
+    def _build(self, module: Any, settings: TrainSettings, **hooks: object) -> Any:
+        lightning = find_lightning(module)
+        options = copy_options(self.options, _REFUSED)
+        options["callbacks"].append(lightning.callbacks.LambdaCallback(**hooks))
+        if options.pop("val_dataloaders", None) is None:
+            options["limit_val_batches"] = 0
+        # A setting is read only if it is applied, so that the run refuses the others.
+        if "gradient_clip_val" not in options:
+            options["gradient_clip_val"] = settings.clip_norm or None
+        if "precision" not in options and settings.autocast != "none":
+            options["precision"] = "bf16-mixed"
+        trainer = _build_trainer(lightning, find_device(module), options)
+        if trainer.precision.endswith("-true") and trainer.precision != "32-true":
+            raise UsageError(
+                f"With precision={trainer.precision!r}, only trainers would convert the model; convert it in "
+                "build_model, or use a mixed precision."
+            )
+        return trainer
 
 
-def find_learning_rate(module: Any) -> float | None:
-    """Return the rate that a module's ``configure_optimizers`` chooses. This needs no data. **Raises** UsageError."""
-    rates = []
+class _RoundHooks:
+    """The callbacks that make a round of a training. ``is_stopped`` says whether something else has ended it."""
 
-    def read(trainer: Any, _: object) -> None:
-        rates.append(_get_rate(trainer))
-        trainer.should_stop = True
+    def __init__(self, module: nn.Module, this: Round) -> None:
+        self._round = this
+        self._epochs = 0
+        self.is_stopped = True
+        self._mu = this.settings.proximal_mu
+        self._anchors = {each: each.detach().clone() for each in module.parameters() if self._mu and each.requires_grad}
 
-    try:
-        with own_randomness(0):  # in a Trainer, which the module may ask for the number of steps
-            _fit(module, range(_TRIAL_STEPS), TrainSettings(), {"on_fit_start": read})
-    except Exception as error:  # the user's own hooks may raise anything
-        if not rates:  # later hooks may expect the results of a training
-            raise UsageError(f"Lightning cannot set up {type(module).__name__} ({describe_origin(error)}).") from error
-    return rates[0]
+    def resume(self, trainer: Any, module: nn.Module) -> None:
+        for callback in trainer.callbacks:  # only now, because the module may add its own
+            if any(kind.__name__.endswith("WeightAveraging") for kind in type(callback).__mro__):
+                raise build_replacement_error(type(callback).__name__)
+        self._round.resume_generators()
+        if checkpoint := self._round.progress.checkpoint:
+            for name, weight in module.named_parameters():
+                weight.requires_grad_(name not in checkpoint["frozen_parameters"])
+
+    def count_epoch(self, trainer: Any, _module: object) -> None:
+        self._epochs += 1
+        if self._epochs == self._round.epochs:
+            self.is_stopped = trainer.should_stop
+            trainer.should_stop = True
+
+    def add_proximal_gradient(self, _trainer: object, _module: object, optimizer: Optimizer) -> None:
+        for group in optimizer.param_groups:
+            for weight in group["params"]:
+                if weight in self._anchors and weight.grad is not None:
+                    weight.grad.add_(weight.detach() - self._anchors[weight], alpha=self._mu)
 
 
-def _get_rate(trainer: Any) -> float | None:
-    """Return the rate of the first group of parameters before any scheduler. Adafactor may have none."""
-    group = trainer.optimizers[0].param_groups[0]
-    return float(group.get("max_lr", group.get("initial_lr", group["lr"])) or 0) or None
-
-
-def _fit(module: Any, loader: object, settings: TrainSettings, hooks: Mapping[str, object]) -> None:
-    lightning = find_lightning(module)
+def _build_trainer(lightning: Any, device: torch.device, options: Mapping[str, Any]) -> Any:
     _silence(lightning)
     environments = import_module(f"{lightning.__name__}.plugins.environments")
-    device = module.device
-    trainer = lightning.Trainer(
-        accelerator=device.type,
+    return _define_trainer(lightning)(
+        accelerator=device.type if device.type in ("cuda", "mps") else "cpu",
         devices=[device.index] if device.index else 1,
-        precision="32-true" if settings.autocast == "none" else "bf16-mixed",
-        gradient_clip_val=settings.clip_norm or None,
-        max_epochs=1,
-        limit_val_batches=0,
-        callbacks=[lightning.callbacks.LambdaCallback(**hooks)],
+        strategy=_define_strategy(lightning)(device),
         plugins=[environments.LightningEnvironment()],  # a job of Slurm is not this Trainer's
-        logger=False,
-        enable_checkpointing=False,
-        enable_progress_bar=False,
-        enable_model_summary=False,
+        **{**_QUIET, "max_epochs": -1, **options},
     )
-    trainer.fit(module, loader)
-    module.to(device)  # Lightning has moved it to the CPU
+
+
+@cache
+def _define_trainer(lightning: Any) -> Any:
+    class Trainer(lightning.Trainer):  # type: ignore[misc]
+        """Refuses to tell a module the length of an endless training. A schedule would silently use -1 or infinity."""
+
+        is_configuring = False
+
+        def _require_length(self, name: str) -> Any:
+            length = getattr(super(), name)
+            if self.is_configuring and super().max_epochs == super().max_steps == -1:
+                raise UsageError(
+                    "configure_optimizers asks for the length of the training, but a chain has none; tell the "
+                    "scheduler the epochs of all rounds with TorchTask(..., fit_options={'max_epochs': N})."
+                )
+            return length
+
+        max_epochs = property(lambda self: self._require_length("max_epochs"))
+        max_steps = property(lambda self: self._require_length("max_steps"))
+
+    return Trainer
+
+
+@cache
+def _define_strategy(lightning: Any) -> Any:
+    class InPlaceStrategy(lightning.strategies.SingleDeviceStrategy):  # type: ignore[misc]
+        """Leaves the module's weights as and where they are, and keeps the rest of a checkpoint in memory."""
+
+        checkpoint: dict[str, Any]
+
+        def model_to_device(self) -> None:
+            """Move nothing, because the module may lie on several devices."""
+
+        def teardown(self) -> None:
+            self.precision_plugin.teardown()  # the default also moves the module to the CPU
+
+        def setup_optimizers(self, trainer: Any) -> None:
+            trainer.is_configuring = True
+            try:
+                super().setup_optimizers(trainer)
+            finally:
+                trainer.is_configuring = False
+
+        def save_checkpoint(self, checkpoint: dict[str, Any], *_: object, **__: object) -> None:
+            # Hyperparameters are not needed to resume, and may contain whole networks.
+            self.checkpoint = {**checkpoint, "state_dict": {}, "hyper_parameters": {}}
+
+        def load_checkpoint(self, *_: object, **__: object) -> dict[str, Any]:
+            module = self.lightning_module
+            return {**self.checkpoint, "state_dict": module.state_dict(), "hyper_parameters": dict(module.hparams)}
+
+        def load_model_state_dict(self, *_: object, **__: object) -> None:
+            """Keep the chain's weights."""
+
+    return InPlaceStrategy
 
 
 @cache  # each change of the filters lets all warnings appear again
@@ -144,39 +264,3 @@ def _silence(lightning: Any) -> None:
     logging.getLogger(lightning.__name__).setLevel(logging.WARNING)
     warnings.filterwarnings("ignore", category=lightning.utilities.warnings.PossibleUserWarning)
     warnings.filterwarnings("ignore", category=FutureWarning, module=lightning.__name__)
-
-
-def keep_batch_form(examples: Examples) -> tuple[Callable[..., None], Examples]:
-    """Return a ``fit_lightning`` that passes on batches in the dataset's own form, and the examples to read for it."""
-    form = BatchForm(examples)
-    return partial(fit_lightning, form=form), form.examples
-
-
-def _adapt_optimizers(trainer: Any, settings: TrainSettings) -> None:
-    name = type(trainer.lightning_module).__name__
-    if trainer.lr_scheduler_configs:
-        _warn_once(f"The scheduler of {name} starts anew in each round; for a schedule over rounds, use --schedule.")
-    # These would act only after the round's last step, and may need a figure of validation_step.
-    trainer.lr_scheduler_configs[:] = [each for each in trainer.lr_scheduler_configs if each.interval != "epoch"]
-    if own := _get_rate(trainer):
-        factor = settings.learning_rate / own
-        for optimizer in trainer.optimizers:  # only during a step, because a scheduler would overwrite the rate
-            optimizer.register_step_pre_hook(partial(_scale_rates, factor))
-            optimizer.register_step_post_hook(partial(_scale_rates, 1 / factor))
-
-
-def _scale_rates(factor: float, optimizer: Optimizer, *_: object) -> None:
-    for group in optimizer.param_groups:
-        group["lr"] *= factor
-
-
-def _add_proximal_gradient(optimizer: Optimizer, anchors: dict[Tensor, Tensor], mu: float) -> None:
-    for group in optimizer.param_groups:
-        for weight in group["params"]:
-            if weight in anchors and weight.grad is not None:
-                weight.grad.add_(weight.detach() - anchors[weight], alpha=mu)
-
-
-@cache
-def _warn_once(sentence: str) -> None:
-    logger.warning("%s", sentence)

@@ -28,9 +28,12 @@ from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness
-from flobc.frameworks.pytorch.keras_models import KerasModule, is_of_keras, wrap_keras
+from flobc.frameworks.pytorch.device import get_device
+from flobc.frameworks.pytorch.keras_models import KerasModule, is_of_keras, using_keras_device, wrap_keras
+from flobc.frameworks.pytorch.placement import get_local, validate_single_rank
 from flobc.frameworks.pytorch.running_statistics import list_statistics
-from flobc.privacy.default_generators import seed_generator, separate_seed
+from flobc.privacy.default_generators import derive_child_seed, list_torch_generators, seed_generator
+from flobc.task_api.dataset_seeds import describe_state
 from flobc.task_api.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
 
 ModelBuilder = Callable[[], nn.Module]
@@ -59,7 +62,14 @@ class ModelFactory:
 
         **Raises** UsageError if the builder fails or does not return a module.
         """
-        return wrap_keras(self._build(seed, dry_run))
+        with using_keras_device(get_device()):
+            seeded = len(list_torch_generators())
+            module = self._build(seed, dry_run)
+            if len(list_torch_generators()) > seeded:  # the builder has started CUDA, whose generators had no seed
+                del module
+                module = self._build(seed, dry_run)
+            validate_single_rank(module)
+            return wrap_keras(module)
 
     def _build(self, seed: int, dry_run: DryRun | None) -> nn.Module:
         # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
@@ -145,7 +155,7 @@ def _list_embeddings(module: nn.Module) -> tuple[str, ...]:
 def _is_copy(tensor: Tensor, weights: Iterable[Tensor]) -> bool:
     """Return whether a parameter equals one of the weights, like a slow copy of a network (a mean teacher)."""
     alike = (each for each in weights if each.shape == tensor.shape and each.dtype == tensor.dtype)
-    return isinstance(tensor, nn.Parameter) and any(torch.equal(each, tensor) for each in alike)
+    return isinstance(tensor, nn.Parameter) and any(torch.equal(each.to(tensor.device), tensor) for each in alike)
 
 
 def _describe_buffer(name: str, shape: tuple[int, ...], dtype: str, tensor: Tensor) -> TensorInfo:
@@ -159,7 +169,7 @@ def _describe_buffer(name: str, shape: tuple[int, ...], dtype: str, tensor: Tens
 
 def compute_digest(tensor: Tensor) -> bytes:
     """Return a tensor's digest. The genesis contains this digest for each frozen tensor."""
-    whole = tensor.detach().cpu().contiguous()
+    whole = get_local(tensor).detach().cpu().contiguous()
     parts = torch.view_as_real(whole) if whole.is_complex() else whole
     contents = parts.reshape(-1).view(torch.uint8).numpy()
     if sys.byteorder == "big":
@@ -180,12 +190,13 @@ def read_vector(module: nn.Module, info: ModelInfo) -> Vector:
     state = module.state_dict()
     vector = np.empty(info.size, dtype=np.float32)
     for tensor, start, stop in info.layout:
-        vector[start:stop] = view_as_floats(state[tensor.name]).reshape(-1).float().numpy()
+        vector[start:stop] = view_as_floats(state[tensor.name]).reshape(-1).cpu().float().numpy()
     return vector
 
 
 def view_as_floats(tensor: Tensor) -> Tensor:
     """Return a tensor of real numbers. A complex tensor gets a new last dimension for real and imaginary part."""
+    tensor = get_local(tensor)
     return torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
 
 
@@ -222,6 +233,8 @@ class ModuleState:
                 continue
             self._known[id(value)] = value  # keep the object alive, so that no other one gets its id
             waiting.extend(self._remember(value))
+        states = list(map(describe_state, self._generators))
+        self._labels = [f"module/{states.index(state)}" for state in states]  # equal seeds stay equal
 
     def restore(self, seed: int) -> None:
         """Restore everything that was recorded. Generators that the module owns are seeded with ``seed``."""
@@ -246,8 +259,8 @@ class ModuleState:
                     tensor.copy_(contents)
         for array, values in self._arrays:
             np.copyto(array, values)
-        for index, generator in enumerate(self._generators):
-            seed_generator(generator, separate_seed(seed, f"module/{index}"))
+        for generator, label in zip(self._generators, self._labels, strict=True):
+            seed_generator(generator, derive_child_seed(seed, label))
 
     def has_changed(self) -> bool:
         """Return whether anything changed since it was recorded. Always True if the module owns a generator."""

@@ -10,13 +10,15 @@ import torch
 from torch import Tensor, nn
 
 from flobc.frameworks.pytorch.determinism import (
-    GeneratorSlot,
     GeneratorStates,
     RecomputationDetector,
     own_randomness,
-    seed_dropout,
 )
+from flobc.frameworks.pytorch.device import get_device
+from flobc.frameworks.pytorch.keras_models import KerasModule
+from flobc.frameworks.pytorch.lightning_modules import has_batch_hooks
 from flobc.frameworks.pytorch.model_factory import ModuleState, compute_digest
+from flobc.frameworks.pytorch.placement import get_local, list_devices, list_sharded
 from flobc.frameworks.pytorch.running_statistics import list_statistics
 from flobc.task_api.task import Examples
 
@@ -33,9 +35,11 @@ _FEW = 4
 class ModelTraits:
     """How a module behaves.
 
-    - ``draws_training``, ``draws_evaluation``: it uses the process's default random generators.
+    - ``draws_training``, ``draws_evaluation``: it uses the process's default random generators, apart from
+      ``torch.nn.Dropout`` in training, which ``has_dropout`` states.
     - ``recomputes``: it computes parts again for the gradient (activation checkpointing). This resets the default
-      generators, whether or not these parts draw random numbers.
+      generators, whether or not these parts draw random numbers. Hooks that draw in a backward pass count too.
+    - ``is_plain``: it lies whole on the node's device, and ``torch.func`` can call it with other weights.
     - ``remembers``: a call changes something that is not part of the vector.
     - ``moving``: tensors without gradient that change during training.
     - ``set_up``: a tensor that the first batch of every training would initialise.
@@ -47,11 +51,13 @@ class ModelTraits:
     remembers: bool
     moving: frozenset[str]
     set_up: str | None = None
+    has_dropout: bool = False
+    is_plain: bool = True
 
     def is_function(self, *, training: bool) -> bool:
-        """Return whether outputs depend only on weights and inputs, apart from ``torch.nn.Dropout``."""
-        draws = self.draws_training if training else self.draws_evaluation
-        return not (self.remembers or draws or (training and self.moving))
+        """Return whether outputs depend only on weights and inputs, so that ``vmap`` can compute them."""
+        draws = self.draws_training or self.has_dropout if training else self.draws_evaluation
+        return self.is_plain and not (self.remembers or draws or (training and self.moving))
 
 
 def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> ModelTraits:
@@ -61,23 +67,23 @@ def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> M
     Kafka's client for its retry delays.
     """
     traits = _try(build_module(), compute_loss)
-    if traits.recomputes or not (traits.draws_training or traits.draws_evaluation):
+    if not (traits.draws_training or traits.draws_evaluation):
         return traits
     again = _try(build_module(), compute_loss)
     return replace(
         traits,
+        recomputes=traits.recomputes and again.recomputes,
         draws_training=traits.draws_training and again.draws_training,
         draws_evaluation=traits.draws_evaluation and again.draws_evaluation,
     )
 
 
 def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
-    slot = GeneratorSlot()
-    seed_dropout(module, slot)
     candidates = list_candidates(module)
     # Digests of copies, because torch refuses to resize a tensor whose memory numpy has seen.
     before = {name: (tensor.shape, compute_digest(tensor.clone())) for name, tensor in candidates.items()}
     module.train()
+    dropouts = _switch_off_dropout(module)
     marks = list_marks(module)
     kept = module.state_dict(keep_vars=True)
     state = ModuleState(module, [tensor for name, tensor in kept.items() if name not in marks])
@@ -93,6 +99,7 @@ def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
             compute_loss(module)
         evaluated = GeneratorStates.read()
     module.train()
+    _switch_off_dropout(module)
     after = list_candidates(module)
     moving = frozenset(name for name, (_, digest) in before.items() if compute_digest(after[name]) != digest)
     remembers = state.has_changed()
@@ -107,16 +114,29 @@ def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
         remembers=remembers,
         moving=moving,
         set_up=next(iter(resized + once), None),
+        has_dropout=bool(dropouts),
+        is_plain=_is_plain(module),
     )
 
 
+def _switch_off_dropout(module: nn.Module) -> list[nn.Dropout]:
+    """Put a trial module's dropout layers in evaluation mode, to see whether anything else draws. Return them."""
+    return [part.eval() for part in module.modules() if type(part) is nn.Dropout and part.p]
+
+
+def _is_plain(module: nn.Module) -> bool:
+    is_foreign = isinstance(module, KerasModule) or has_batch_hooks(module) or list_sharded(module)
+    return not is_foreign and list_devices(module) == {get_device()}
+
+
 def _runs_again(loss: Tensor) -> bool:
-    """Compute the gradient, and return whether a part of the module was computed again for it."""
+    """Compute the gradient, and return whether a part of the module was computed again for it, or drew numbers."""
     if not loss.requires_grad:
         return False
     watch = RecomputationDetector()
+    before = GeneratorStates.read()
     watch.backward(loss)
-    return watch.reran
+    return watch.reran or not GeneratorStates.read().equals(before)
 
 
 def list_candidates(module: nn.Module) -> dict[str, Tensor]:
@@ -150,7 +170,7 @@ def _find_written(module: nn.Module, compute_loss: ComputeLoss) -> tuple[Tensor,
     """Return the loss, and the names of the weights, counters and flags that the forward pass itself changed."""
 
     def list_tensors() -> dict[str, Tensor]:
-        learnt = {name: parameter for name, parameter in module.named_parameters() if parameter.requires_grad}
+        learnt = {name: get_local(each) for name, each in module.named_parameters() if each.requires_grad}
         return learnt | list_marks(module)
 
     before = {name: tensor.detach().clone() for name, tensor in list_tensors().items()}

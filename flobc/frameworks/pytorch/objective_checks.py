@@ -21,9 +21,7 @@ from flobc.frameworks.pytorch.nested_labels import Labels, require_tensor
 from flobc.frameworks.pytorch.objectives import Measure, Objective, find_scores
 from flobc.frameworks.pytorch.predictions import Predictions, read_predictions, select_compared
 
-_KEEPS_MEANING = re.compile(
-    r"View|Reshape|queeze|Select|Slice|Permute|Transpose|Clone|ToCopy|Clamp|Alias|Upsample|AddPenalty"
-)
+_KEEPS_MEANING = re.compile(r"View|Reshape|queeze|Select|Slice|Permute|Transpose|Clone|ToCopy|Clamp|Alias|Upsample")
 """After these operations of autograd, a probability is still a probability."""
 _PAIRED = 4
 """So many examples show whether a function compares all pairs of them."""
@@ -228,8 +226,8 @@ def _build_pairing_error(name: str, outputs: Tensor, labels: Tensor) -> UsageErr
 def _ignores_order(function: Callable[..., Any], outputs: Tensor, labels: Tensor, lowest: float) -> bool:
     """Return whether the order of the labels matters to a function only if they have the shape of the outputs."""
     count = labels.numel()
-    rising = torch.linspace(lowest, 0.8, count).to(outputs.dtype).view_as(outputs)
-    flags = (torch.arange(count) >= count // 2).to(labels.dtype)
+    rising = torch.linspace(lowest, 0.8, count).to(outputs).view_as(outputs)
+    flags = (torch.arange(count) >= count // 2).to(labels)
 
     def is_symmetric(shaped: Tensor) -> bool:
         values = (float(function(rising, each)) for each in (shaped, shaped.flip(0)))

@@ -22,7 +22,7 @@ from torch.func import functional_call, grad, vmap
 from torch.overrides import TorchFunctionMode
 
 from flobc.errors import DataError, UsageError, describe_origin
-from flobc.frameworks.pytorch.batches import Batch, BatchSource, Inputs
+from flobc.frameworks.pytorch.batches import Batch, Inputs
 from flobc.frameworks.pytorch.custom_loop import CustomLoopMixin
 from flobc.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
@@ -48,15 +48,7 @@ class PerSampleGradientMixin(CustomLoopMixin):
     The module is in evaluation mode. So dropout is off, because it would only add more noise.
     """
 
-    name: str
-    _objective: Objective
     _part_sizes: dict[str, int]
-
-    def _load_few(self) -> Examples:
-        raise NotImplementedError
-
-    def _open(self, examples: Examples, device: torch.device, dtype: torch.dtype) -> BatchSource:
-        raise NotImplementedError
 
     def _find_traits(self, examples: Examples) -> ModelTraits:
         raise NotImplementedError
@@ -73,8 +65,8 @@ class PerSampleGradientMixin(CustomLoopMixin):
         if self.has_own_loop or is_replaced(type(self), "train", "train_many"):
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because it has its own training loop, which does "
-                "not hide single examples. Leave out train_model or Lightning's training_step, or"
-                " train without privacy."
+                "not hide single examples. Use a plain torch module, without train_model, build_trainer, Keras's fit "
+                "or Lightning's training_step, or train without privacy."
             )
         few = self._load_few()
         traits = self._find_traits(few)
@@ -162,7 +154,7 @@ class PerSampleGradientMixin(CustomLoopMixin):
         """Return the gradient of a batch's loss, which no earlier call affects. **Shapes**: (1, D)."""
         replica.restore(vector, seed)
         module = replica.module.eval()
-        with replica.seeded(seed, draws or replica.recomputes, dropout_seed=seed), replica.drawing():
+        with replica.seeded(seed, draws or replica.recomputes), replica.drawing():
             loss = self._objective.loss(batch.feed(module, self._objective.feeds_labels), batch.labels)
             if not loss.requires_grad:
                 return np.zeros((1, len(vector)), np.float32)

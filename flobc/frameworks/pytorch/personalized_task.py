@@ -14,6 +14,8 @@ from flobc.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, Tr
 
 _FITTING_SEED = 0xF17
 """Seed of the division and the training before an evaluation. It is constant, so that scores are comparable."""
+_LOOP_STATE = ".loop"
+"""The entry of a state that holds the checkpoint of a library's loop. No tensor can have this name."""
 
 
 @dataclass(eq=False)
@@ -36,6 +38,8 @@ class PersonalizedTask(TorchTask):
         metrics: As for ``TorchTask``.
         train_model: Replaces the loop of trainers. Evaluations fit the local layers with FLoBC's own loop.
         inferer: As for ``TorchTask``.
+        fit_options: As for ``TorchTask``.
+        build_trainer: As for ``TorchTask``.
         local_layers: Names of layers or tensors in the module's state dict. They may contain ``*``, as in ``*.bn*``.
 
     **Raises** UsageError if a name matches no trained tensor, or no layer is shared. This is found when the model is
@@ -81,7 +85,8 @@ class PersonalizedTask(TorchTask):
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train like a trainer in its first round."""
-        return self.train_with_state(vector, examples, settings, seed, b"")[0]
+        result = super().train(vector, examples, settings, seed)
+        return replace(result, vector=self._combine(shared=result.vector, local=vector))
 
     def train_with_state(
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
@@ -95,6 +100,7 @@ class PersonalizedTask(TorchTask):
 
         self.model_info()
         start = vector.copy()
+        own = {}
         if state:
             try:
                 own = load(state)
@@ -104,10 +110,11 @@ class PersonalizedTask(TorchTask):
                 raise DataError(
                     f"A trainer's stored local layers do not fit {self.name} ({error}); restore or delete its state."
                 ) from error
-        result = super().train(start, examples, settings, seed)
+        result, loop = super().train_with_state(start, examples, settings, seed, bytes(own.get(_LOOP_STATE, b"")))
         if not np.isfinite(result.vector).all():
             return result, state  # such an update is never published, and must not spoil later trainings
-        trained = save({name: result.vector[place].reshape(shape) for name, (place, shape) in self._places.items()})
+        layers = {name: result.vector[place].reshape(shape) for name, (place, shape) in self._places.items()}
+        trained = save({**layers, _LOOP_STATE: np.frombuffer(loop, np.uint8)} if loop else layers)
         return replace(result, vector=self._combine(shared=result.vector, local=vector)), trained
 
     def _combine(self, shared: Vector, local: Vector) -> Vector:

@@ -6,7 +6,7 @@ import hashlib
 import logging
 import math
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,15 +31,16 @@ from flobc.frameworks.pytorch.batches import (
     split_for_statistics,
 )
 from flobc.frameworks.pytorch.constant_answer import ConstantComparison
-from flobc.frameworks.pytorch.custom_loop import CustomLoopMixin, TrainModel, train_with
+from flobc.frameworks.pytorch.custom_loop import BuildTrainer, CustomLoopMixin, TrainModel, lending, train_in_library
 from flobc.frameworks.pytorch.dataset_adapters import call_loader
 from flobc.frameworks.pytorch.dataset_batches import DatasetBatches, has_random_transforms, is_repeatable
-from flobc.frameworks.pytorch.determinism import GeneratorStates
+from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.export import ExportMixin
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.frameworks.pytorch.library_loop import Progress, Round, decode_progress, encode_progress, warn_once
 from flobc.frameworks.pytorch.library_losses import build_objective, get_ignored, note_reduction
-from flobc.frameworks.pytorch.lightning_modules import find_learning_rate, fit_lightning, keep_batch_form
+from flobc.frameworks.pytorch.lightning_modules import apply_batch_hooks, has_batch_hooks
 from flobc.frameworks.pytorch.mask_pictures import build_mask_picture
 from flobc.frameworks.pytorch.model_factory import (
     ModelBuilder,
@@ -61,6 +62,7 @@ from flobc.frameworks.pytorch.objective_checks import (
 )
 from flobc.frameworks.pytorch.objectives import Measure, Objective
 from flobc.frameworks.pytorch.per_sample_gradients import PerSampleGradientMixin
+from flobc.frameworks.pytorch.placement import find_device, place_module
 from flobc.frameworks.pytorch.predictions import DECLARE, Predictions, read_outcomes, read_predictions
 from flobc.frameworks.pytorch.reported_metrics import MetricAccumulator, Metrics, choose_chain_metric, name_metrics
 from flobc.frameworks.pytorch.running_statistics import normalise_by_examples
@@ -104,6 +106,10 @@ def _compute_digest(vector: Vector) -> bytes:
     return hashlib.sha256(np.ascontiguousarray(vector).data).digest()
 
 
+def _choose_noise_seed(seed: int) -> int:
+    return seed if isinstance(seed, SecretSeed) else seed + _NOISE_STREAM
+
+
 def _describe_examples(examples: Examples) -> str:
     if isinstance(examples, DatasetExamples):
         return repr(examples)
@@ -122,8 +128,11 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     BatchNorm's running mean. Everything else is frozen, and must be equal at all parties.
 
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
-    threads do. The order of batches and the masks of ``nn.Dropout`` come from the public part of the seed, and all
-    other random numbers from the trainer's secret.
+    threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` if
+    nothing else can draw. All other random numbers come from the trainer's secret.
+
+    Lightning's ``Trainer`` trains a ``LightningModule``, and ``fit`` a model of Keras. Their optimizers and schedules
+    continue from round to round, like those of ``build_trainer`` (`flobc docs other-frameworks`).
 
     Args:
         name: A short name, for people and for the genesis.
@@ -141,6 +150,9 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             the module's weights. A ``LightningModule`` needs none.
         inferer: Computes the outputs for validation and test, from a batch of inputs and the module. MONAI's
             ``SlidingWindowInferer`` is one.
+        fit_options: Arguments for Lightning's ``Trainer`` or Keras's ``fit``, such as ``callbacks``.
+        build_trainer: Gets the module and a dataset of one trainer's examples, and returns a ``Trainer`` of
+            transformers, which then replaces the training loop.
 
     **Raises** UsageError if ``loss`` is no loss, or a metric is no metric. The first use of the model raises UsageError
     or DataError if its outputs or the labels do not fit the loss.
@@ -169,6 +181,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     metrics: Metrics = ()
     train_model: TrainModel | None = None
     inferer: Inferer | None = None
+    fit_options: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
+    build_trainer: BuildTrainer | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         self.metrics = name_metrics(self.metrics)
@@ -177,6 +191,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         self._meaning: Predictions | None = None
         self._has_unclear_flags = False
         self._has_masks = False
+        self._has_batch_hooks = False
         self._factory = ModelFactory(self.name, self.build_model, self._size_layers)
         self._local = threading.local()
         self._lock = threading.RLock()
@@ -214,15 +229,20 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         with self._lock:
             if self._info is None:
                 module = self._factory.build(seed=0)
-                self._note_loop(module)
+                self._note_library(module)
+                self._has_batch_hooks = has_batch_hooks(module)
                 candidates = bool(list_candidates(module))
                 tried = candidates or bool(list_marks(module))
                 moving = self._find_moving(required=candidates and self._is_described) if tried else frozenset()
                 info = describe_module(module, moving)
-                if self.train_model is None and self._module_loop is fit_lightning:
-                    info = replace(info, learning_rate=find_learning_rate(self._factory.build(seed=0)))
+                if (loop := self._build_library_loop()) is not None:
+                    with own_randomness(0):
+                        info = replace(info, learning_rate=loop.find_learning_rate(self._build_placed()))
                 self._info = info
             return self._info
+
+    def _build_placed(self) -> nn.Module:
+        return place_module(self._factory.build(seed=0))
 
     def describe_with(self, source: DataSource) -> None:
         """Set the data source for ``model_info``, which fails if it needs examples and finds none."""
@@ -268,15 +288,61 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         return splits
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Train from ``vector``. The optimizer is new each time, so no state is kept between rounds."""
+        """Train from ``vector`` with a new optimizer."""
+        return self._train_checked(vector, examples, settings, seed, None)
+
+    @property
+    def keeps_state(self) -> bool:
+        """Whether trainers call ``train_with_state``: if a library trains, or a subclass has a state of its own."""
+        if type(self).train_with_state is not TorchTask.train_with_state:
+            return True
+        has_library_loop = self.has_own_loop and self.train_model is None
+        if has_library_loop and is_replaced(type(self), "train", "train_with_state"):
+            warn_once(f"{self.name} replaces train, so its optimizer starts anew each round; replace train_with_state.")
+            return False
+        return has_library_loop
+
+    def train_with_state(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
+    ) -> tuple[TrainResult, bytes]:
+        """Train from ``vector``, (D,). A library's loop resumes from ``state``. **Raises** DataError."""
+        progress = decode_progress(state)
+        result = self._train_checked(vector, examples, settings, seed, progress)
+        # An update that is not finite is never published, and its optimizer must not spoil later trainings.
+        is_kept = (progress.checkpoint or progress.has_ended) and np.isfinite(result.vector).all()
+        return result, encode_progress(progress) if is_kept else state
+
+    def _train_checked(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, progress: Progress | None
+    ) -> TrainResult:
         with self._explained(examples):
+            train = partial(self._train_custom, progress=progress) if self.has_own_loop else self._train
             steps = count_steps(len(examples), settings)
             if steps <= self._watched_steps or not (self.has_own_loop or self._find_traits(examples).remembers):
-                return self._train(vector, examples, settings, seed)
+                return train(vector, examples, settings, seed)
             with self._lock:  # alone, so that no other thread draws or changes shared tensors
-                result = self._train_watched(vector, examples, settings, seed)
+                result = self._train_watched(partial(train, vector, examples, settings, seed), vector, examples)
                 self._watched_steps = max(steps, self._watched_steps)
                 return result
+
+    def _train_custom(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, progress: Progress | None
+    ) -> TrainResult:
+        """Train with ``train_model`` or a library's loop. A validator has no ``progress``."""
+        replica = self._replica(vector, examples, seed)
+        loop = self._build_library_loop()
+        # Libraries move batches themselves, after hooks that expect them on the CPU.
+        source = self._open(examples, torch.device("cpu") if loop else replica.flat.device, replica.dtype, seed)
+        if loop is None:
+            replica.module.train()  # Lightning keeps the layers in the modes that the builder chose
+        with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed):
+            if loop is not None:
+                this = Round(examples, source, settings, seed, progress or Progress())
+                train_in_library(loop, replica, this, vector if progress is None else None)
+            elif self.train_model is not None:
+                with lending(replica):
+                    self.train_model(replica.module, Batches(source, settings, get_public_seed(seed)), settings)
+        return TrainResult(replica.read(), len(examples), math.nan)
 
     def _train(
         self,
@@ -286,23 +352,16 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         seed: int,
         only: Sequence[slice] | None = None,
     ) -> TrainResult:
-        """Train all weights, or with FLoBC's own loop ``only`` those at some coordinates."""
+        """Train with FLoBC's own loop: all weights, or ``only`` those at some coordinates."""
         replica = self._replica(vector, examples, seed)
         traits = self._find_traits(examples)
-        loop = self._find_loop() if only is None else None
-        if loop is fit_lightning:
-            loop, examples = keep_batch_form(examples)
         batch = self._open(examples, replica.flat.device, replica.dtype, seed)
         batches = Batches(batch, settings, get_public_seed(seed))
         replica.module.train()
-        dropout_seed = get_public_seed(seed) + _NOISE_STREAM
-        noise_seed = seed if isinstance(seed, SecretSeed) else dropout_seed
-        draws = traits.draws_training or self.has_own_loop
-        with replica.seeded(noise_seed, draws, dropout_seed=dropout_seed), mixing_seeds(seed):
-            if loop is not None:
-                train_with(loop, replica, batches, settings)
-                return TrainResult(replica.read(), len(examples), math.nan)
-            arranged = self._arrange(batches.select(), len(examples) // settings.batch_size)
+        # Dropout protects nothing, so it may follow from the run's seed. A module with a memory may add noise later.
+        noise_seed = _choose_noise_seed(seed if traits.draws_training or traits.remembers else get_public_seed(seed))
+        with replica.seeded(noise_seed, traits.draws_training or traits.has_dropout), mixing_seeds(seed):
+            arranged = self._arrange(self._hook(replica, batches.select()), len(examples) // settings.batch_size)
             loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
         if settings.batch_size == settings.round == 1 and abs(loss) < _NO_LOSS:
             logger.warning("The loss of each single example is 0; if it compares examples, raise --batch-size.")
@@ -321,8 +380,13 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         validate = partial(self._validate_labels, "validation or test" if examples.is_held_out else "training")
         window = self.inferer if examples.is_held_out and seed is not None else None
         # Labels cannot be checked before the trial step, and those from the cache are not checked again.
-        cache = self._cache if examples.is_held_out and self._traits is not None else None
+        # The cache also drops the dataset's own form, which Lightning's steps and hooks get.
+        needs_form = self._has_batch_hooks or (self._library == "lightning" and seed is not None)
+        cache = self._cache if examples.is_held_out and self._traits is not None and not needs_form else None
         return DatasetBatches(examples, device, self.input_shape, dtype, validate, seed, window, cache)
+
+    def _hook(self, replica: FlatModule, batches: Iterator[Batch]) -> Iterator[Batch]:
+        return map(partial(apply_batch_hooks, replica.module), batches) if self._has_batch_hooks else batches
 
     def _warn_if_varying(self, examples: DatasetExamples) -> None:
         if id(examples.dataset) in self._compared_datasets:
@@ -335,13 +399,14 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 self.name,
             )
 
-    def _open_few(self, few: Examples, dtype: torch.dtype = torch.float32) -> Batch:
+    def _open_few(self, few: Examples, module: nn.Module) -> Batch:
         """Return a batch for a trial step. A dataset's examples may be too large for more than a batch of training."""
         size = self.default_settings.batch_size if isinstance(few, DatasetExamples) else len(few)
-        return next(self._open(few[:size], torch.device("cpu"), dtype, seed=0).split(size))
+        source = self._open(few[:size], find_device(module), find_dtype(module), seed=0)
+        return apply_batch_hooks(module, next(source.split(size)))
 
     def _validate_labels(self, part: str, labels: Tensor) -> None:
-        if self._meaning is not None and self._objective.select is None:
+        if self._meaning is not None and self._objective.select is None and not self._has_batch_hooks:
             found = compute_label_range(part, labels.cpu().numpy(), get_ignored(self._objective))
             validate_labels(self._objective, self._meaning, found)
 
@@ -349,24 +414,24 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         """Return the same examples in the form that the model computes fastest. A pass has ``_per_pass`` batches."""
         return batches
 
-    def _train_watched(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+    def _train_watched(self, train: Callable[[], TrainResult], vector: Vector, examples: Examples) -> TrainResult:
         """Train a module. Check whether later steps draw random numbers or change a frozen tensor.
 
         **Raises** UsageError if a later step changes a frozen tensor, or if the task's own loop changes nothing.
         """
         before = GeneratorStates.read()
-        result = self._train(vector, examples, settings, seed)
+        result = train()
         traits = self._find_traits(examples)
-        if not (traits.draws_training or GeneratorStates.read().equals(before)):
+        if not (self.has_own_loop or traits.draws_training or GeneratorStates.read().equals(before)):
             self._traits = replace(traits, draws_training=True)
-            result = self._train(vector, examples, settings, seed)
-        changed = self._replica(vector, examples, seed).find_changed()
+            result = train()
+        changed = self._replica(vector, examples, seed=0).find_changed()
         if changed is not None:
             raise UsageError(
                 f"Training changes the tensor {changed} of {self.name}, but not in its first steps. So FLoBC treats it "
                 "as frozen; let the model change it in every step, or build it with requires_grad=True."
             )
-        if self.has_own_loop and np.array_equal(result.vector, vector):
+        if self.train_model and np.array_equal(result.vector, vector):  # a library may warm up from the rate 0
             raise UsageError(
                 f"The training loop of {self.name} changed no weight. It should take at least one step, even if there "
                 "are few batches, and change the model that it gets, not a copy."
@@ -506,10 +571,11 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             traits = self._find_traits(examples)
             replica.module.eval()
             parts = self._split(examples, replica, for_statistics=judged and normalise_by_examples(replica.module))
+            parts = self._hook(replica, parts)
             arranged = parts if in_order else self._arrange(parts, len(examples) // self.default_settings.batch_size)
             if self.inferer is not None:
                 arranged = (replace(part, inferer=self.inferer) for part in arranged)
-            seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation, dropout_seed=_EVALUATION_SEED)
+            seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation)
             with seeded, replica.drawing():
                 means = compute_means(replica, self._objective, arranged, self.default_settings.batch_size, keep)
         if means is None:
@@ -615,7 +681,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             with self._lock:  # one at a time, because each has its own copy of frozen tensors at first
                 module = self._factory.build(seed=0)
                 frozen = self._frozen.setdefault(device, {})
-                replicas[device] = FlatModule(module, info, traits, device, frozen)
+                replicas[device] = FlatModule(module, info, traits, frozen)
         replicas[device].load(vector, seed)
         return replicas[device]
 
@@ -655,27 +721,27 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
 
     def _probe(self, few: Examples) -> ModelTraits:
         def compute_loss(module: nn.Module) -> Tensor:
-            batch = self._open_few(few, find_dtype(module))
+            batch = self._open_few(few, module)
             outputs = batch.feed(module, self._objective.feeds_labels)
             # Before the loss, whose own errors would not name the cause.
             predictions = validate_outputs(self._objective, module, batch, outputs)
             if predictions is not None:
                 self._has_unclear_flags = has_unclear_flags(self._objective, predictions, batch, outputs)
                 self._has_masks = predictions.is_mask
-                for labels in self._label_ranges:
+                for labels in () if self._has_batch_hooks else self._label_ranges:  # a hook may convert them
                     validate_labels(self._objective, predictions, labels)
                 self._meaning = Predictions(
                     predictions.kind, torch.empty(0, predictions.scores.shape[1]), torch.empty(0)
                 )
                 if isinstance(few, DatasetExamples):
-                    self._open_few(few)  # checks its labels, now that their meaning is known
+                    self._open_few(few, module)  # checks its labels, now that their meaning is known
             if not module.training:
                 self._objective = note_reduction(self._objective, outputs, batch.labels)
             loss = self._objective.loss(outputs, batch.labels)
             validate_gradient(loss)
             return loss
 
-        traits = probe(lambda: self._factory.build(seed=0), compute_loss)
+        traits = probe(self._build_placed, compute_loss)
         if traits.set_up is not None:
             raise UsageError(
                 f"The model of {self.name} sets {traits.set_up} when it sees its first batch. It would do so again in "
@@ -697,13 +763,13 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
 
     def _run_few(self, module: nn.Module) -> Any:
         """Return a module's outputs for a few examples. **Raises** DataError if the task finds no data."""
-        batch = self._open_few(self._load_few(), find_dtype(module))
+        batch = self._open_few(self._load_few(), module)
         return batch.feed(module, self._objective.feeds_labels)
 
     def _size_layers(self, module: nn.Module) -> None:
         """Run the module on a few examples, so that lazy layers get their sizes. **Raises** DataError."""
         few = self._load_few()
         with torch.no_grad(), self._explained(few):
-            batch = self._open_few(few)
+            batch = self._open_few(few, place_module(module))
             batch.feed(module.eval(), self._objective.feeds_labels)  # evaluation mode keeps running statistics
             module.train()

@@ -168,9 +168,16 @@ class BatchedModel:
             )
         except UNFIT:
             return False
-        weights = {name: view[0].detach().requires_grad_() for name, view in self.split(stack).items()}
-        alone = loss(functional_call(self._module, weights, (features,)), labels)
-        wanted = torch.autograd.grad(alone, list(weights.values()), materialize_grads=True)
+        # With the module's own parameters, because a stack knows nothing of hooks on them or of other references.
+        state = self._module.state_dict(keep_vars=True)
+        weights = {name: state[name] for name in self.split(stack)}
+        with torch.no_grad():
+            for name, view in self.split(stack).items():
+                weights[name].copy_(view[0])
+        self._module.zero_grad()
+        alone = loss(self._module(features), labels)
+        alone.backward()  # type: ignore[no-untyped-call]
+        wanted = [torch.zeros_like(each) if each.grad is None else each.grad.to_dense() for each in weights.values()]
         pairs = [
             (losses, alone.detach().expand(2)),
             (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),

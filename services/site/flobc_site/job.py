@@ -38,7 +38,8 @@ from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.proposals import SCHEMA, find_options
 from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
-from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, StatefulTask, has_capability
+from flobc.task_api.calls import keeps_state
+from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Splits, Task, Vector
 from flobc.task_api.train_settings import decode_train_settings
@@ -192,7 +193,7 @@ class Job:
             require_gradients(self.task)
         settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
         batch = self._splits.train[: settings.batch_size]
-        if has_capability(self.task, StatefulTask):
+        if keeps_state(self.task):
             result, _ = self.task.train_with_state(first, batch, settings, 0, b"")
         else:
             result = self.task.train(first, batch, settings, 0)

@@ -21,8 +21,7 @@ from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.calls import describe_missing_feedback, prefers_many
-from flobc.task_api.capabilities import StatefulTask, has_capability
+from flobc.task_api.calls import describe_missing_feedback, keeps_state, prefers_many
 from flobc.task_api.task import Examples, Task
 from flobc.task_api.train_settings import decode_budget
 from flobc.tasks.task_code import get_agreed_task
@@ -82,7 +81,7 @@ def build_learning(engine: LearningEngine, settings: TrainerSettings) -> Trainer
         engine,
         settings.seed,
         max_updates=count_affordable(privacy, budget),
-        states=FileLocalStates(states) if has_capability(engine.task, StatefulTask) else None,
+        states=FileLocalStates(states) if keeps_state(engine.task) else None,
     )
 
 
