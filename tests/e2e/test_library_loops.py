@@ -366,15 +366,8 @@ def test_three_rounds_equal_one_training_of_keras(keras, tmp_path):
     options = {"callbacks": callbacks, "class_weight": {0: 1.0, 1: 1.5}}
     task = TorchTask("own", build, split(TABLE), TrainSettings(batch_size=8), loss, fit_options=options)
     alone, federated = run_interrupted(task, tmp_path)
-    rows, labels, _ = zip(*Replay(seen).batches, strict=True)
-    alone.fit(
-        (pair for pair in zip(rows, labels, strict=True)),
-        steps_per_epoch=3,
-        epochs=3,
-        verbose=0,
-        shuffle=False,
-        **options,
-    )
+    batches = ((rows, labels, 1 + labels / 2) for rows, labels, _ in Replay(seen).batches)
+    alone.fit(batches, steps_per_epoch=3, epochs=3, verbose=0, shuffle=False, callbacks=callbacks)
     torch.testing.assert_close(federated.get_weights(), alone.get_weights(), atol=2e-5, rtol=0)
     with pytest.raises(FlobcError, match=r"differential privacy.*Keras"):
         task.require_gradients()

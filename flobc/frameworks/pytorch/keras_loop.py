@@ -16,6 +16,7 @@ from flobc.frameworks.pytorch.batches import Batches
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.keras_models import list_seeds, unwrap_keras, using_keras_device
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
+from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.objectives import Measure
 from flobc.frameworks.pytorch.placement import find_device
 from flobc.task_api.task import TrainSettings
@@ -69,7 +70,8 @@ class KerasLoop(LibraryLoop):
 
     def _compile(self, model: Any, settings: TrainSettings) -> None:
         def compute_loss(x: Any = None, y: Any = None, y_pred: Any = None, *_: Any, **__: Any) -> Tensor:  # noqa: ARG001
-            return self.loss(y_pred, y) + sum(penalty.sum() for penalty in model.losses)
+            labels = map_tensors(y, lambda each: each if each.is_floating_point() else each.long())  # Keras has int32
+            return self.loss(y_pred, labels) + sum(penalty.sum() for penalty in model.losses)
 
         # Not through compile, which converts labels to floats and applies a loss to each output separately.
         if type(model).compute_loss is keras.Model.compute_loss:

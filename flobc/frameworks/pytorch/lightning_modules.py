@@ -245,8 +245,9 @@ def _define_strategy(lightning: Any) -> Any:
                 trainer.is_configuring = False
 
         def save_checkpoint(self, checkpoint: dict[str, Any], *_: object, **__: object) -> None:
+            states = lightning.utilities.move_data_to_device(checkpoint["optimizer_states"], "cpu")
             # Hyperparameters are not needed to resume, and may contain whole networks.
-            self.checkpoint = {**checkpoint, "state_dict": {}, "hyper_parameters": {}}
+            self.checkpoint = {**checkpoint, "optimizer_states": states, "state_dict": {}, "hyper_parameters": {}}
 
         def load_checkpoint(self, *_: object, **__: object) -> dict[str, Any]:
             module = self.lightning_module
@@ -254,6 +255,11 @@ def _define_strategy(lightning: Any) -> Any:
 
         def load_model_state_dict(self, *_: object, **__: object) -> None:
             """Keep the chain's weights."""
+
+        def load_optimizer_state_dict(self, checkpoint: dict[str, Any]) -> None:
+            # Torch puts each state beside its parameter. The default would then move all to one device.
+            for optimizer, state in zip(self.optimizers, checkpoint["optimizer_states"], strict=True):
+                optimizer.load_state_dict(state)
 
     return InPlaceStrategy
 

@@ -170,8 +170,9 @@ def _find_written(module: nn.Module, compute_loss: ComputeLoss) -> tuple[Tensor,
     """Return the loss, and the names of the weights, counters and flags that the forward pass itself changed."""
 
     def list_tensors() -> dict[str, Tensor]:
+        marks = list_marks(module)  # first, because a state dict makes FSDP2 free its gathered parameters
         learnt = {name: get_local(each) for name, each in module.named_parameters() if each.requires_grad}
-        return learnt | list_marks(module)
+        return learnt | marks
 
     before = {name: tensor.detach().clone() for name, tensor in list_tensors().items()}
     loss = compute_loss(module)

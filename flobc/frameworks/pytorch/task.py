@@ -331,6 +331,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         """Train with ``train_model`` or a library's loop. A validator has no ``progress``."""
         replica = self._replica(vector, examples, seed)
         loop = self._build_library_loop()
+        if loop is not None and isinstance(seed, SecretSeed) and seed.is_seeded:
+            seed = seed.public  # there is nothing to hide, so the user's own seeds apply as they are
         # Libraries move batches themselves, after hooks that expect them on the CPU.
         source = self._open(examples, torch.device("cpu") if loop else replica.flat.device, replica.dtype, seed)
         if loop is None:
@@ -610,8 +612,10 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         if has_loop or not isinstance(examples.features, np.ndarray) or self._objective.feeds_labels:
             return False
         with self._explained(examples):
-            size = self.model_info().total_size
-            return size <= _LARGEST_TOGETHER and self._find_traits(examples).is_function(training=training)
+            info = self.model_info()
+            is_float32 = all(tensor.dtype == "float32" for tensor, _, _ in info.layout)  # as a stack is
+            fits = is_float32 and info.total_size <= _LARGEST_TOGETHER
+            return fits and self._find_traits(examples).is_function(training=training)
 
     def _try_together(self, examples: Examples) -> bool:
         few = examples[: self.default_settings.batch_size]

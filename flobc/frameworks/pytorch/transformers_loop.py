@@ -56,6 +56,7 @@ class TransformersLoop(LibraryLoop):
         trainer.add_callback(_RoundCallback(this))
         with tempfile.TemporaryDirectory(prefix="flobc-trainer-") as directory:
             trainer.args.output_dir = directory  # trainers of one machine must not share checkpoints
+            trainer.args.save_strategy = transformers.trainer_utils.SaveStrategy.NO
             trainer.args.restore_callback_states_from_checkpoint = True
             trainer.train(resume_from_checkpoint=_write_checkpoint(trainer, this, Path(directory, "resumed")))
             written = Path(directory, f"checkpoint-{trainer.state.global_step}")
@@ -126,10 +127,13 @@ class _RoundCallback(transformers.TrainerCallback):
     def on_epoch_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._epochs += 1
         settings = self._round.settings
-        is_over = self._steps == settings.steps or self._epochs == settings.epochs
-        self._round.progress.has_ended = control.should_training_stop or not is_over  # if this epoch is the last
-        control.should_save = is_over
-        control.should_training_stop |= is_over
+        control.should_save = self._steps == settings.steps or self._epochs == settings.epochs
+        self._round.progress.has_ended = True  # unless on_save finds otherwise
+
+    def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        # Not in on_epoch_end, because early stopping decides in an evaluation between the two.
+        self._round.progress.has_ended = control.should_training_stop
+        control.should_training_stop = True
 
 
 def _open_dataset(module: nn.Module, this: Round) -> Any:

@@ -90,6 +90,7 @@ def test_a_mistyped_word_names_the_nearest() -> None:
     [
         ("gpu", "device", "cuda"),
         ("GPU", "device", "cuda"),
+        ("gpu:1", "device", "cuda:1"),
         ("fedavg", "aggregator", "weighted_mean"),
         ("FedMedian", "aggregator", "median"),
         ("bf16", "autocast", "bfloat16"),

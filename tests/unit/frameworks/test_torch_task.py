@@ -160,20 +160,19 @@ def test_inputs_are_not_changed_and_may_be_read_only():
     assert result.examples == len(examples)
 
 
-def test_dropout_is_active_and_scaled():
-    """Masks keep the mean and drop the asked share; evaluation drops nothing."""
-    task = TorchTask("mask", lambda: nn.Sequential(nn.Dropout(0.25), nn.Linear(6, 3)), unavailable)
-    replica = task._replica(task.initial_vector(0), build_examples(), 0)
-    layer = replica.module[0]
-    assert isinstance(layer, nn.Dropout)
-    assert layer.p == 0.25
-    with replica.seeded(4, draws=False, dropout_seed=4):
-        replica.module.train()
-        masked = layer(torch.ones(100_000))
-    assert abs(float((masked == 0).float().mean()) - 0.25) < 0.01
-    assert abs(float(masked.mean()) - 1.0) < 0.01
-    replica.module.eval()
-    assert torch.equal(layer(torch.ones(5)), torch.ones(5))
+def test_dropout_is_torchs_own_and_active_only_in_training():
+    seen = set()
+
+    def build():
+        model = nn.Sequential(nn.Dropout(0.25), nn.Linear(6, 3))
+        model[0].register_forward_hook(lambda layer, _, outputs: seen.add((type(layer), bool(outputs.all()))))
+        return model
+
+    task = TorchTask("mask", build, unavailable)
+    task.evaluate(task.initial_vector(0), build_examples())
+    assert seen == {(nn.Dropout, True)}
+    task.train(task.initial_vector(0), build_examples(), TrainSettings(), 0)
+    assert seen == {(nn.Dropout, True), (nn.Dropout, False)}
 
 
 @pytest.mark.parametrize(
