@@ -17,6 +17,7 @@ import random
 import statistics
 import sys
 import tempfile
+import threading
 import time
 from collections import defaultdict
 from contextlib import suppress
@@ -40,6 +41,7 @@ ANSWERS = {
 THINGS = ("laptop", "phone", "badge", "monitor", "headset", "keyboard", "tablet", "charger")
 STAGES = ("start", "trainers", "validators", "tests", "the rest", "export", "all", "peak MiB", "test loss")
 BARS = {"all": 2.0, "peak MiB": 1.2}
+_timing = threading.local()
 
 
 def write_chats(folder: Path, sites: tuple[str, ...], counts: dict[str, int], seed: int) -> None:
@@ -107,9 +109,15 @@ def timed(function: Any, stage: str, stages: dict[str, float]) -> Any:
 
     @functools.wraps(function)
     def call(*arguments: Any, **options: Any) -> Any:
+        if vars(_timing).get("is_on"):  # an inner call belongs to the outer stage
+            return function(*arguments, **options)
         stages.setdefault("start", time.process_time() + sum(os.times()[2:4]))
         begun_s = time.thread_time()
-        result = function(*arguments, **options)
+        _timing.is_on = True
+        try:
+            result = function(*arguments, **options)
+        finally:
+            _timing.is_on = False
         is_reference = any(isinstance(each := getattr(item, "round", None), int) and not each for item in arguments)
         stages["validators" if is_reference else stage] += time.thread_time() - begun_s
         return result
@@ -123,11 +131,11 @@ def run_flobc(arguments: list[str], stages: dict[str, float]) -> None:
     from flobc.host.process_memory import collecting_rarely
 
     with collecting_rarely():  # as when the command imports it
-        from flobc.frameworks.pytorch.task import TorchTask
+        from flobc.tasks.chat_tuning import ChatTask
 
     methods = {"train": "trainers", "evaluate": "validators", "evaluate_with_metric": "validators", "measure": "tests"}
     for name, stage in methods.items():
-        setattr(TorchTask, name, timed(getattr(TorchTask, name), stage, stages))
+        setattr(ChatTask, name, timed(getattr(ChatTask, name), stage, stages))
     sys.argv[1:] = arguments
     if status := flobc():
         sys.exit(status)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -23,10 +24,11 @@ from flobc.frameworks.pytorch.batches import Batch, load_batch
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
 from flobc.frameworks.pytorch.nested_labels import require_tensor
-from flobc.frameworks.pytorch.objectives import OBJECTIVES, count_answers
+from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
+from flobc.frameworks.pytorch.placement import find_device
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.task_api.model_files import ADAPTER_CONFIG
-from flobc.task_api.task import DataSource, Examples, Splits, Vector
+from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
 from flobc.tasks.export_files import read_exported_encoding
 from flobc.tasks.own_data import DataTask, add_encoding
 from flobc.tasks.pretrained import PretrainedModel
@@ -39,6 +41,9 @@ _STEPS = 20
 """With fewer, a round spends more time on scoring than on training."""
 _NEW_TOKENS = 256
 """An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
+
+Sums = tuple[int, float, int]
+"""Of the answers in one chat: the number of tokens, the sum of their losses, and how many are predicted."""
 
 
 class ChatTask(DataTask):
@@ -57,6 +62,7 @@ class ChatTask(DataTask):
         )
         self._objective = OBJECTIVES["model"]
         self._checkpoint: Checkpoint | None = None
+        self._scored: tuple[bytes, dict[str, Sums]] = (b"", {})
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return the name of the model, and how it is tuned."""
@@ -66,6 +72,29 @@ class ChatTask(DataTask):
     def get_chain_metric(self) -> ChainMetric:
         """Return the accuracy: the share of the answers' tokens that the model predicts."""
         return ACCURACY
+
+    def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
+        """Return the loss and the accuracy of the answers' tokens. **Shapes**: ``vector`` (D,).
+
+        Each chat is computed by itself, and only once for the last model. The results by site and their bootstrap ask
+        for the same chats dozens of times.
+        """
+        digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
+        scored = self._scored
+        self._scored = scored = scored if scored[0] == digest else (digest, {})
+        known = scored[1]
+        keys = [examples[row : row + 1].digest() for row in range(len(examples))]
+        if missing := {key: row for row, key in enumerate(keys) if key not in known}:
+            with self._explained(examples):
+                module = self._replica(vector, examples, seed=0).module.eval()
+                known.update(zip(missing, _score_each(module, examples[np.array([*missing.values()])]), strict=True))
+        evaluation = _summarise([known[key] for key in keys])
+        return evaluation, evaluation.accuracy
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return the results of :meth:`evaluate_with_metric` by name."""
+        evaluation, accuracy = self.evaluate_with_metric(vector, examples, ACCURACY.name)
+        return {"loss": evaluation.loss, "accuracy": accuracy}
 
     def predict_outcomes(self, vector: Vector, examples: Examples) -> None:
         """Return None, because an answer is no single outcome."""
@@ -137,6 +166,25 @@ def _drop_padding(batch: Batch) -> Batch:
     return Batch(inputs, require_tensor(batch.labels)[:, :length].contiguous())
 
 
+def _score_each(module: nn.Module, examples: Examples) -> list[Sums]:
+    found = []
+    for batch in map(_drop_padding, load_batch(examples, find_device(module), None).split(1)):
+        labels = require_tensor(batch.labels)[0, 1:]
+        with torch.no_grad():
+            scores = module(**batch.inputs).logits[0, :-1][labels != IGNORED].float()
+        labels = labels[labels != IGNORED]
+        loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
+        found.append((len(labels), float(loss), int((scores.argmax(1) == labels).sum())))
+    return found
+
+
+def _summarise(chats: Sequence[Sums]) -> Evaluation:
+    if not chats:
+        raise DataError("There are no chats to score on; check the shard.")
+    tokens, loss, predicted = np.sum(chats, axis=0).tolist()
+    return Evaluation(loss / tokens, predicted / tokens, len(chats))
+
+
 def _choose_precision(base: str) -> dict[str, Any]:
     """Return the options of ``from_pretrained`` for a base of this precision."""
     if base != "4bit":
@@ -164,7 +212,7 @@ class ExportedChatModel:
 
     def answer(self, chat: Chat) -> str:
         """Return the answer to a chat's last question, always with the most likely next token."""
-        asked = torch.tensor([encode_question(self._tokenizer, chat)])
+        asked = torch.tensor([encode_question(self._tokenizer, chat)], device=self._module.device)
         length = asked.shape[1]
         room = min(_NEW_TOKENS, getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS) - length)
         if room <= 0:
@@ -188,11 +236,5 @@ class ExportedChatModel:
         encoded = encode_chats(self._tokenizer, chats, _limit_length(self._tuning, self._module.config))
         for warning in encoded.warnings:
             logger.warning("%s", warning)
-        sums = np.zeros(3)
-        for batch in map(_drop_padding, load_batch(encoded.examples, self._module.device, None).split(1)):
-            with torch.no_grad():
-                outputs = batch.feed(self._module, feeds_labels=True)
-            labels = require_tensor(batch.labels)[:, 1:]
-            count = count_answers(labels)
-            sums += (count, count * float(outputs.loss), int((outputs.logits[:, :-1].argmax(2) == labels).sum()))
-        return {"examples": len(encoded.kept), "loss": float(sums[1] / sums[0]), "accuracy": float(sums[2] / sums[0])}
+        found = _summarise(_score_each(self._module, encoded.examples))
+        return {"examples": found.examples, "loss": found.loss, "accuracy": found.accuracy}

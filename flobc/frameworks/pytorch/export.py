@@ -36,12 +36,12 @@ from flobc.frameworks.pytorch.model_factory import (
     ModelBuilder,
     ModelFactory,
     compute_digest,
-    find_dtype,
     read_vector,
     view_as_floats,
 )
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
+from flobc.frameworks.pytorch.placement import find_device, get_local, place_module
 from flobc.host.process_pool import ProcessPool
 from flobc.protocol.genesis import ModelSpec, place_tensors
 from flobc.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
@@ -99,7 +99,7 @@ class ExportMixin:
     def _load_few(self) -> Examples:
         raise NotImplementedError
 
-    def _open_few(self, few: Examples, dtype: torch.dtype = torch.float32) -> Batch:
+    def _open_few(self, few: Examples, module: nn.Module) -> Batch:
         raise NotImplementedError
 
     def _find_tokenizer(self) -> Any:
@@ -188,8 +188,8 @@ class ExportMixin:
         with suppress(KeyError, RuntimeError):
             for name, value in stored.items():
                 tensor = torch.load(value, weights_only=True) if isinstance(value, Path) else value
-                if not torch.equal(state[name], tensor):  # an expanded tensor cannot be written to
-                    state[name].copy_(tensor)
+                if not torch.equal(get_local(state[name]).cpu(), tensor):  # an expanded tensor cannot be written to
+                    get_local(state[name]).copy_(tensor)
             difference = expected.describe_difference(observe(module, run))
         if difference:
             logger.warning(
@@ -226,23 +226,26 @@ class ExportMixin:
 
     def _choose_run(self, module: nn.Module) -> Run:
         """Return how to compute outputs: from the task's examples, or else from random ones. **Raises** DataError."""
+        device = find_device(place_module(module))
         try:
-            batch = self._open_few(self._load_few(), find_dtype(module))
+            batch = self._open_few(self._load_few(), module)
         except DataError:
             if not is_of_transformers(module):
                 raise
-            return partial(_run, Batch(build_probe_inputs(module), torch.empty(0)), False)
+            inputs = {name: each.to(device) for name, each in build_probe_inputs(module).items()}
+            return partial(_run, Batch(inputs, torch.empty(0)), False)
         return partial(_run, batch, self._objective.feeds_labels)
 
 
 def _run(batch: Batch, feeds_labels: bool, module: nn.Module) -> Any:
     """Return a module's outputs. It gets a copy of the batch, because some modules write to their inputs."""
-    return copy.deepcopy(batch).feed(module, feeds_labels)
+    return copy.deepcopy(batch).feed(place_module(module), feeds_labels)
 
 
 def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
     stored: dict[str, Any] = {name: each for name, each in module.state_dict().items() if isinstance(each, Tensor)}
-    for index, (name, tensor) in enumerate(stored.items()):
+    for index, name in enumerate(stored):
+        tensor = get_local(stored[name]).cpu()
         if tensor.numel() > _LARGE_TENSOR:
             stored[name] = folder / str(index)
             torch.save(tensor, stored[name])
@@ -291,7 +294,13 @@ def encode_module(module: nn.Module) -> bytes:
     from safetensors.torch import save  # noqa: PLC0415 - not needed to learn
 
     state = wrap_keras(module).state_dict()
-    return save({name: tensor.clone().contiguous() for name, tensor in state.items() if isinstance(tensor, Tensor)})
+    return save(
+        {
+            name: get_local(tensor).to("cpu", copy=True).contiguous()
+            for name, tensor in state.items()
+            if isinstance(tensor, Tensor)
+        }
+    )
 
 
 def _save_other(module: nn.Module, directory: Path) -> None:
