@@ -73,7 +73,8 @@ def build_hugging_face_task(
     def build() -> nn.Module:
         built, drawn = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
         config = getattr(built, "config", None)
-        if config is not None and getattr(config, "pad_token_id", 0) is None:  # required for classifying batches
+        classifies = not hasattr(built, "generate")  # only a classifier needs to find the padding in a batch
+        if classifies and config is not None and getattr(config, "pad_token_id", 0) is None:
             end = config.eos_token_id
             config.pad_token_id = end[0] if isinstance(end, list) else end
         return built if adapter is None else add_adapter(built, adapter, drawn)

@@ -37,6 +37,7 @@ from flobc.model_export.proof import (
 from flobc.model_export.signature import sign_folder
 from flobc.model_export.tensor_files import compare_tensors
 from flobc.node.aggregation import UpdateEngine
+from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
@@ -137,6 +138,10 @@ def export_folder(
     study = find_study(reader)
     block, model = _load_model(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, task)
+    results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
+    if task is not None and isinstance(splits, Splits):  # first, because saving frees the task's base model
+        validate_same_model(task, reader.genesis)
+        results = measure_all(task, model, splits.test, splits.test_groups)
     with new_directory(out) as partial:
         if task is not None and has_capability(task, ExportableTask):
             task.save_folder(model, reader.genesis.model, partial)
@@ -146,9 +151,6 @@ def export_folder(
             write_study(study, reader.study_proof, partial)
         card = partial / "README.md"
         begun = card.read_text(encoding="utf-8") if card.exists() else ""
-        results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
-        if task is not None and isinstance(splits, Splits):
-            results = measure_all(task, model, splits.test, splits.test_groups)
         write_atomically(card, [build_card(reader, manifest, results, begun, sites).encode()])
         write_atomically(partial / GENESIS, [encode(reader.genesis)])
         write_atomically(partial / VECTOR, [encode_model(model)])

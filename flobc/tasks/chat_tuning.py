@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import inspect
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -21,8 +22,10 @@ from flobc.extras import require_extras
 from flobc.frameworks.chat_templates import encode_chats, encode_question
 from flobc.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
 from flobc.frameworks.pytorch.batches import Batch, load_batch
+from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
+from flobc.frameworks.pytorch.model_factory import read_vector
 from flobc.frameworks.pytorch.nested_labels import require_tensor
 from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
 from flobc.frameworks.pytorch.placement import find_device
@@ -39,6 +42,7 @@ _BATCH_SIZE = 8
 """The default of trl."""
 _STEPS = 20
 """With fewer, a round spends more time on scoring than on training."""
+_KEPT = "logits_to_keep"
 _NEW_TOKENS = 256
 """An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
 
@@ -62,12 +66,26 @@ class ChatTask(DataTask):
         )
         self._objective = OBJECTIVES["model"]
         self._checkpoint: Checkpoint | None = None
+        self._skips_prompts = False
         self._scored: tuple[bytes, dict[str, Sums]] = (b"", {})
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return the name of the model, and how it is tuned."""
         own = {"format": CHATS, "model": self._options.model, "tune": self._options.tune or TUNINGS[0]}
         return self._find_known(self._source) or own
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return a new adapter for this seed, without loading the base again. **Shapes**: (D,)."""
+        if self._options.start_from:
+            return super().initial_vector(seed)
+        info = self.model_info()
+        module: Any = self._factory.build(seed=0)
+        with own_randomness(seed):
+            for layer in module.modules():
+                if hasattr(layer, "reset_lora_parameters"):
+                    layer.lora_A.cpu()  # a GPU draws other numbers, but all parties need the same
+                    layer.reset_lora_parameters("default", init_lora_weights=True)
+        return read_vector(module, info)
 
     def get_chain_metric(self) -> ChainMetric:
         """Return the accuracy: the share of the answers' tokens that the model predicts."""
@@ -87,7 +105,8 @@ class ChatTask(DataTask):
         if missing := {key: row for row, key in enumerate(keys) if key not in known}:
             with self._explained(examples):
                 module = self._replica(vector, examples, seed=0).module.eval()
-                known.update(zip(missing, _score_each(module, examples[np.array([*missing.values()])]), strict=True))
+                new = examples[np.array([*missing.values()])]
+                known.update(zip(missing, _score_each(module, new, skips_prompts=self._skips_prompts), strict=True))
         evaluation = _summarise([known[key] for key in keys])
         return evaluation, evaluation.accuracy
 
@@ -137,7 +156,7 @@ class ChatTask(DataTask):
         return Examples({"input_ids": tokens, "attention_mask": np.ones_like(tokens)}, tokens)
 
     def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
-        return map(_drop_padding, batches)
+        return (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
 
     def _build_module(self) -> nn.Module:
         tuning = self._tuning
@@ -148,11 +167,14 @@ class ChatTask(DataTask):
         module, drawn = self._checkpoint.load_model()
         if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
             raise UsageError(f"{self._options.model} is no complete model that writes text; choose one for chats.")
+        self._skips_prompts = _KEPT in inspect.signature(module.forward).parameters
         if tuning.method != ALL_WEIGHTS:
             lora = import_library("peft").LoraConfig(
                 task_type="CAUSAL_LM", r=tuning.rank, lora_alpha=2 * tuning.rank, target_modules="all-linear"
             )
             module = add_adapter(module, lora, drawn)
+        if self._skips_prompts:
+            module.register_forward_pre_hook(_keep_labelled_logits, with_kwargs=True)
         return add_encoding(module, self.get_encoding())
 
 
@@ -160,18 +182,28 @@ def _limit_length(tuning: Tuning, config: Any) -> int:
     return min(tuning.max_length, getattr(config, "max_position_embeddings", None) or tuning.max_length)
 
 
-def _drop_padding(batch: Batch) -> Batch:
+def _trim(batch: Batch, *, skips_prompts: bool) -> Batch:
+    """Remove the padding that all chats have, and with ``skips_prompts`` the labels before the first answer."""
     length = int(batch.inputs["attention_mask"].sum(1).max())
     inputs = {name: tensor[:, :length].long() for name, tensor in batch.inputs.items()}
-    return Batch(inputs, require_tensor(batch.labels)[:, :length].contiguous())
+    labels = require_tensor(batch.labels)
+    start = int((labels[:, 1:] != IGNORED).any(0).int().argmax()) if skips_prompts else 0
+    return Batch(inputs, labels[:, start:length].contiguous())
 
 
-def _score_each(module: nn.Module, examples: Examples) -> list[Sums]:
+def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Compute logits only for the last positions, which have labels. They take a fifth of a small model's time."""
+    labels = inputs.get("labels")
+    return arguments, inputs if labels is None else {_KEPT: labels.shape[1], "use_cache": False, **inputs}
+
+
+def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
     found = []
-    for batch in map(_drop_padding, load_batch(examples, find_device(module), None).split(1)):
+    for chat in load_batch(examples, find_device(module), None).split(1):
+        batch = _trim(chat, skips_prompts=skips_prompts)
         labels = require_tensor(batch.labels)[0, 1:]
         with torch.no_grad():
-            scores = module(**batch.inputs).logits[0, :-1][labels != IGNORED].float()
+            scores = batch.feed(module, feeds_labels=True).logits[0, :-1][labels != IGNORED].float()
         labels = labels[labels != IGNORED]
         loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
         found.append((len(labels), float(loss), int((scores.argmax(1) == labels).sum())))

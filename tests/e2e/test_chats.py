@@ -2,7 +2,6 @@
 
 import json
 import shutil
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -12,9 +11,11 @@ from flobc import DataSource, TrainSettings, get_task
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError, VerificationError
 from flobc.frameworks.huggingface import tokenize
+from flobc.frameworks.pytorch.batches import load_batch
 from flobc.frameworks.pytorch.huggingface_files import load_tokenizer
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.preparation.genesis_builder import validate_same_model
+from flobc.task_api.model_spec import build_model_spec
 from flobc.tasks.evaluate import evaluate_export
 from flobc.tasks.predict import predict
 from tests.support.chats import CHATS, TEMPLATE, build_chat, require_exported, write_chat_model, write_chats
@@ -34,7 +35,9 @@ def base(tmp_path, monkeypatch):
 @pytest.mark.parametrize("tune", ["lora", "lora:rank=4,base=4bit", "all:base=bfloat16"])
 def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
     assert main(["data", "split", "chats.jsonl", "--parties", "2", "--group-by", "user", "--out", "parties"]) == 0
-    users = [{json.loads(line)["user"] for line in file.read_text().splitlines()} for file in Path("parties").glob("p*")]
+    users = [
+        {json.loads(line)["user"] for line in file.read_text().splitlines()} for file in Path("parties").glob("p*")
+    ]
     assert users[0] ^ users[1] == set(range(10))
     options = "--rounds 1 --steps 12 --batch-size 4 --learning-rate 0.01 --workers 1 --dir run"
     assert main(f"run parties --model base --tune {tune} {options}".split()) == 0
@@ -100,9 +103,19 @@ def test_accumulated_gradients_equal_those_of_one_batch():
     task = get_task(TASK)
     examples = task.load(DataSource()).train
     first = task.initial_vector(0)
-    whole, parts = (task.train(first, examples, TrainSettings(steps=3, batch_size=8, micro_batch_size=size), 1) for size in (0, 3))
+    whole, parts = (
+        task.train(first, examples, TrainSettings(steps=3, batch_size=8, micro_batch_size=size), 1) for size in (0, 3)
+    )
     assert np.linalg.norm(parts.vector - whole.vector) < 1e-4 * np.linalg.norm(whole.vector - first)
     assert parts.loss == pytest.approx(whole.loss, rel=1e-5)
+    module = task.restore_model(whole.vector, build_model_spec(task.model_info(), 64))
+    loss = load_batch(examples, "cpu", None).feed(module, feeds_labels=True).loss.item()
+    assert (
+        task.measure(first, examples)["loss"]
+        > task.measure(whole.vector, examples)["loss"]
+        == pytest.approx(loss, 1e-5)
+    )
+    assert task.evaluate(whole.vector, examples).loss == pytest.approx(loss, 1e-5)
 
 
 def test_chats_without_room_for_an_answer_are_counted(caplog):
@@ -148,5 +161,7 @@ def test_the_tasks_own_tokenizer_is_exported_with_dora(base):
 def test_a_base_without_a_name_is_exported_beside_an_adapter_that_only_peft_reads(base):
     peft, transformers = map(pytest.importorskip, ("peft", "transformers"))
     config = transformers.LlamaConfig.from_json_file(base / "config.json")
-    report = require_exported(base, Path("out"), lambda: transformers.LlamaForCausalLM(config), adapter=peft.VeraConfig())
+    report = require_exported(
+        base, Path("out"), lambda: transformers.LlamaForCausalLM(config), adapter=peft.VeraConfig()
+    )
     assert not report.tensors.absent

@@ -102,6 +102,9 @@ class ExportMixin:
     def _open_few(self, few: Examples, module: nn.Module) -> Batch:
         raise NotImplementedError
 
+    def _release_modules(self) -> None:
+        raise NotImplementedError
+
     def _find_tokenizer(self) -> Any:
         return find_tokenizer(self.build_model, self.load_splits) if self.tokenizer is None else self.tokenizer
 
@@ -140,7 +143,7 @@ class ExportMixin:
             expected = observe(module, run)
             saved = self._save_model(module, directory)
             del module
-            self._factory.release()
+            self._release_modules()
             check_folder(saved, run, expected)
         if (name := find_other_file(directory, model)) is not None:
             raise UsageError(describe_other_file(name))

@@ -189,7 +189,7 @@ def check_folder(saved: SavedModel, run: Run, expected: Behaviour) -> None:
         if saved.base_files or find_problem(saved.name, **options):
             if problem := find_problem(saved.name, config=saved.config, ignore_mismatched_sizes=True, **options):
                 raise UsageError(f"if peft loads the adapter on its base {saved.name}, {problem}")
-            options["config"] = f"folder/{_BASE_FOLDER}"
+            options |= {"config": f"folder/{_BASE_FOLDER}", "ignore_mismatched_sizes": True}
             if not saved.base_files:  # the task has changed the configuration
                 saved.config.save_pretrained(inner)
         if not saved.base_files:
@@ -239,6 +239,8 @@ def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with
         if hasattr(value, "to_diff_dict"):
             fields = (f"{field}={each!r}" for field, each in value.to_diff_dict().items() if not field.startswith("_"))
             arguments.append(f"{key}={type(value).__name__}({', '.join(fields)})")
+        elif value is True:
+            arguments.append(f"{key}=True")
         elif value is not None:
             arguments.append(f"{key}={json.dumps(str(value).removeprefix('torch.'))}")
     lines = [f"model = {saved.kind.__name__}.from_pretrained({', '.join(arguments)})"]

@@ -64,15 +64,16 @@ class ModelFactory:
         self._first: weakref.ref[nn.Module] | None = None
         self._pattern: nn.Module | None = None
         self._base: nn.Module | None = None
-        self._may_share = True
+        self._may_share: bool | None = None
         self._is_large = False
 
     def build(self, seed: int, dry_run: DryRun | None = None) -> nn.Module:
         """Return a module like :meth:`build_anew`, whose frozen parameters the caller must not write to."""
         base = self._base
         if seed or base is None:
-            base = self.build_anew(seed, dry_run, shares=self._may_share and self._is_large)
-            self._may_share = self._may_share and self._is_large and _can_copy(base)
+            base = self.build_anew(seed, dry_run, shares=bool(self._may_share))
+            if self._may_share is None:
+                self._may_share = self._is_large and _can_copy(base)
             if seed or not self._may_share:
                 return base
             self._base = place_module(base)

@@ -245,6 +245,13 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 self._info = info
             return self._info
 
+    def _release_modules(self) -> None:
+        """Free all modules that no call is using, before another base is loaded."""
+        with self._lock:
+            self._local = threading.local()
+            self._frozen = {}
+            self._factory.release()
+
     def _build_placed(self) -> nn.Module:
         return place_module(self._factory.build(seed=0))
 

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import torch
 
+from flobc import run
 from flobc.data.partitioning import split_three_ways
 from flobc.errors import UsageError
 from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
@@ -165,7 +166,8 @@ def test_invalid_export_that_loads_as_another_model(tmp_path):
         return peft.get_peft_model(model, peft.LoraConfig(task_type="SEQ_CLS"))
 
     with pytest.raises(UsageError, match=r"differ from those of the chain's model .* draws bert.pooler.dense.bias"):
-        train_and_save(TorchTask("own", build, load_tokens), tmp_path / "out")
+        run(task=TorchTask("own", build, load_tokens), trainers=1, validators=1, directory=tmp_path / "run")
+    assert not (tmp_path / "run" / "genesis").exists()
 
 
 def test_pissa_starts_as_the_pretrained_model_and_is_exported_for_the_unchanged_base(tmp_path):
@@ -185,15 +187,13 @@ def test_pissa_starts_as_the_pretrained_model_and_is_exported_for_the_unchanged_
         torch.testing.assert_close(loader.from_pretrained(tmp_path / "out")(input_ids=tokens).logits, expected)
 
 
-def test_a_checkpoint_is_read_once_and_an_export_needs_no_data(tmp_path):
+def test_an_export_needs_no_data(tmp_path):
     peft = pytest.importorskip("peft")
     base = write_bert(tmp_path / "base")
     task = build_hugging_face_task("t", base, load_tokens, adapter=peft.LoraConfig(task_type="SEQ_CLS"))
     spec = build_model_spec(task.model_info(), 1024)
-    base.rename(tmp_path / "away")
     vector = task.initial_vector(1)
     assert not np.array_equal(vector, task.initial_vector(2))
-    (tmp_path / "away").rename(base)
     without_data = dataclasses.replace(task, load_splits=lambda source: (tmp_path / "absent").read_text())
     without_data.save_folder(vector, spec, tmp_path / "out")
     require_proved(tmp_path / "out", task, vector)
