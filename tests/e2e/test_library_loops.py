@@ -279,13 +279,13 @@ def define_lightning(seen=None):
     return Module
 
 
-@pytest.mark.parametrize("epochs", [1, 2])
-def test_three_rounds_equal_one_training_of_lightning(tmp_path, epochs):
+@pytest.mark.parametrize(("epochs", "limit"), [(1, {"max_epochs": 3}), (2, {"max_epochs": 6}), (2, {"max_steps": 12})])
+def test_three_rounds_equal_one_training_of_lightning(tmp_path, epochs, limit):
     seen = []
-    options = {"max_epochs": 3 * epochs, "accumulate_grad_batches": 2, "gradient_clip_val": 0.5}
+    options = {**limit, "accumulate_grad_batches": 2, "gradient_clip_val": 0.5}
     settings = TrainSettings(learning_rate=0.02, batch_size=8, epochs=epochs)
     task = TorchTask("own", define_lightning(seen), split(TABLE), settings, fit_options=options)
-    alone, federated = run_interrupted(task, tmp_path)
+    alone, federated = run_interrupted(task, tmp_path / "run")
     quiet = {"logger": False, "enable_checkpointing": False, "enable_progress_bar": False, "accelerator": "cpu"}
     import_module("lightning").Trainer(**options, **quiet).fit(alone, Replay(seen))
     assert_same_weights(federated, alone)
@@ -365,9 +365,9 @@ def test_three_rounds_equal_one_training_of_keras(keras, tmp_path):
     loss = keras.losses.SparseCategoricalCrossentropy()
     options = {"callbacks": callbacks, "class_weight": {0: 1.0, 1: 1.5}}
     task = TorchTask("own", build, split(TABLE), TrainSettings(batch_size=8), loss, fit_options=options)
-    alone, federated = run_interrupted(task, tmp_path)
-    batches = ((rows, labels, 1 + labels / 2) for rows, labels, _ in Replay(seen).batches)
-    alone.fit(batches, steps_per_epoch=3, epochs=3, verbose=0, shuffle=False, callbacks=callbacks)
+    alone, federated = run_interrupted(task, tmp_path / "run")
+    rows, labels, _ = (torch.cat(parts).numpy() for parts in zip(*Replay(seen).batches, strict=True))
+    alone.fit(rows, labels, batch_size=8, steps_per_epoch=3, epochs=3, verbose=0, shuffle=False, **options)
     torch.testing.assert_close(federated.get_weights(), alone.get_weights(), atol=2e-5, rtol=0)
     with pytest.raises(FlobcError, match=r"differential privacy.*Keras"):
         task.require_gradients()

@@ -31,7 +31,7 @@ class SecondDevice(TorchDispatchMode):
     def __torch_dispatch__(self, operation, types, args=(), kwargs=None):
         kwargs = kwargs or {}
         name = operation.__name__.partition(".")[0]
-        if name == "to":  # only in inference mode; it counts as a view, but may copy
+        if name in ("to", "contiguous", "reshape", "flatten"):  # only in inference mode; views that may copy
             with self:
                 return operation.decompose(*args, **kwargs)
         tensors = [each for each in tree_leaves((args, kwargs)) if isinstance(each, torch.Tensor)]

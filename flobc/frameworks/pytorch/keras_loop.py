@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from numbers import Number
 from typing import Any
 
-import keras
+import keras  # type: ignore[import-untyped]
 from torch import Tensor, nn
 
 from flobc.errors import UsageError
@@ -69,7 +69,7 @@ class KerasLoop(LibraryLoop):
         module.load_state_dict(trained.state_dict())
 
     def _compile(self, model: Any, settings: TrainSettings) -> None:
-        def compute_loss(x: Any = None, y: Any = None, y_pred: Any = None, *_: Any, **__: Any) -> Tensor:  # noqa: ARG001
+        def compute_loss(x: Any = None, y: Any = None, y_pred: Any = None, *_: Any, **__: Any) -> Any:  # noqa: ARG001
             labels = map_tensors(y, lambda each: each if each.is_floating_point() else each.long())  # Keras has int32
             return self.loss(y_pred, labels) + sum(penalty.sum() for penalty in model.losses)
 

@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 class Progress:
     """What a trainer keeps between rounds. ``counters`` are the module's integer buffers with a single number."""
 
-    checkpoint: dict[str, Any] = field(default_factory=dict)
+    checkpoint: dict[Any, Any] = field(default_factory=dict)
     counters: dict[str, Tensor] = field(default_factory=dict)
     generators: GeneratorStates | None = None
     has_ended: bool = False
@@ -40,7 +40,8 @@ class Progress:
 
 def encode_progress(progress: Progress) -> bytes:
     """Return a trainer's state."""
-    import cloudpickle  # noqa: PLC0415 - a scheduler may hold functions of a script, which pickle cannot find
+    # A scheduler may hold functions of a script, which pickle cannot find.
+    import cloudpickle  # type: ignore[import-untyped]  # noqa: PLC0415
 
     file = io.BytesIO()
     torch.save(vars(progress), file, pickle_module=cloudpickle)

@@ -172,8 +172,13 @@ class _RoundHooks:
         for callback in trainer.callbacks:  # only now, because the module may add its own
             if any(kind.__name__.endswith("WeightAveraging") for kind in type(callback).__mro__):
                 raise build_replacement_error(type(callback).__name__)
+        if trainer.checkpoint_callbacks:
+            raise UsageError("A ModelCheckpoint has no effect, because the chain stores the models; leave it out.")
         self._round.resume_generators()
         if checkpoint := self._round.progress.checkpoint:
+            # With max_steps, Lightning would continue the finished epoch for one batch, and count that as the next.
+            trainer.fit_loop.on_iteration_done()
+            trainer.fit_loop.epoch_loop.restarting = False
             for name, weight in module.named_parameters():
                 weight.requires_grad_(name not in checkpoint["frozen_parameters"])
 

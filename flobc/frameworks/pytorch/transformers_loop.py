@@ -52,7 +52,7 @@ class TransformersLoop(LibraryLoop):
         self._compare_batch_size(trainer.args.train_batch_size, this.settings)
         trainer.remove_callback(transformers.PrinterCallback)
         trainer.remove_callback(transformers.ProgressCallback)
-        transformers.logging.disable_progress_bar()  # each checkpoint would draw one
+        transformers.logging.disable_progress_bar()  # type: ignore[no-untyped-call]  # each checkpoint would draw one
         trainer.add_callback(_RoundCallback(this))
         with tempfile.TemporaryDirectory(prefix="flobc-trainer-") as directory:
             trainer.args.output_dir = directory  # trainers of one machine must not share checkpoints
@@ -71,7 +71,8 @@ class TransformersLoop(LibraryLoop):
             raise
         except Exception as error:  # the user's own code may raise anything
             raise UsageError(f"The task's build_trainer failed ({describe_origin(error)}).") from error
-        if not isinstance(trainer, transformers.Trainer) or trainer.model is not module or trainer.model_init:
+        is_trainer = isinstance(trainer, transformers.Trainer)
+        if not is_trainer or trainer.model is not module or trainer.model_init:
             raise UsageError(
                 "build_trainer should return a Trainer of transformers for the model that it gets; add adapters in "
                 "build_model, and give the options of Lightning and Keras as fit_options."

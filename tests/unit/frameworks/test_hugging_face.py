@@ -1,6 +1,7 @@
 """Models of transformers and adapters of peft, from a folder, as tasks of a few lines."""
 
 import dataclasses
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -71,7 +72,7 @@ def require_proved(directory, task, vector):
 def test_a_classifier_learns_and_comes_back_as_a_folder(folder, tmp_path):
     task = build_task(folder)
     splits = task.load(DataSource())
-    trained = task.train(task.initial_vector(0), splits.train, SETTINGS, 1).vector
+    trained = task.train(task.initial_vector(0), splits.train, replace(SETTINGS, epochs=8), 1).vector
     assert task.evaluate(trained, splits.test).accuracy > 0.9
     task.save_folder(trained, build_model_spec(task.model_info(), 1024), tmp_path)
     require_proved(tmp_path, task, trained)
