@@ -7,6 +7,9 @@ Two sites, each with a trainer and a validator, tune LoRA of rank 8 on a base in
 chats. FLoBC runs its two commands, each in a new process. Times and memory include all child processes.
 """
 
+# Each process imports only what it measures.
+# ruff: noqa: PLC0415
+
 from __future__ import annotations
 
 import argparse

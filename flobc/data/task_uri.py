@@ -42,7 +42,7 @@ _CRITERION = re.compile(r"([^<>=!]+)(<=|>=|!=|==|=|<|>)([^<>=!]+)")
 class Tuning:
     """The value of ``--tune``, such as ``lora:rank=16,base=4bit``. All arguments but ``rank`` are only for chats.
 
-    The defaults of ``rank`` and ``max_length`` are those of peft and trl. Four chats of that length have logits of 2 GiB
+    The defaults of ``rank`` and ``max_length`` are those of peft and trl. Four such chats have logits of 2 GiB
     in a model with 128,000 words, so more are not computed at once.
     """
 

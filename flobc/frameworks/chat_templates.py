@@ -86,7 +86,7 @@ def _find_answer(tokenizer: Any, chat: Chat, index: int, text: str, after: int) 
     """Return where the message ``index`` starts and stops in the chat's ``text``, behind the position ``after``."""
     prompt = _render(tokenizer, chat, chat.messages[:index], is_prompt=True)
     answered = text if index == len(chat.messages) - 1 else _render(tokenizer, chat, chat.messages[: index + 1])
-    start = max(after, len(os.path.commonprefix([prompt, text])))
+    start = max(after, len(os.path.commonprefix([prompt, text])))  # noqa: RUF071 - texts, not paths
     if text.startswith(answered) and text.startswith(prompt):
         return start, len(answered)
     question, answer = ((each.get("content") or "").strip() for each in chat.messages[index - 1 : index + 1])

@@ -107,6 +107,7 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
     **Raises** UsageError if the proposal would reveal a person.
     """
     if task.has_chats:
+        logger.warning("In the figures of each site, a chat counts as one person.")
         return b""
     if sample.schema is not None:
         return _format(_read_given(sample.schema, task, sample, is_private=is_private))

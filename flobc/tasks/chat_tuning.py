@@ -119,7 +119,7 @@ class ChatTask(DataTask):
         """Return None, because an answer is no single outcome."""
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
-        """Return nothing. Any language model is better than a constant token, so that comparison is not worth a pass."""
+        """Return nothing. Any language model is better than a constant token, so comparing is not worth a pass."""
         return ()
 
     def _get_pretrained(self, source: DataSource) -> PretrainedModel:

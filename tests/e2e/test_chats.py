@@ -9,16 +9,21 @@ import pytest
 
 from flobc import DataSource, TrainSettings, get_task
 from flobc.cli.main import main
+from flobc.data.task_uri import TaskUri
 from flobc.errors import DataError, UsageError, VerificationError
 from flobc.frameworks.huggingface import tokenize
 from flobc.frameworks.pytorch.batches import load_batch
 from flobc.frameworks.pytorch.huggingface_files import load_tokenizer
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.preparation.genesis_builder import validate_same_model
+from flobc.site.proposal_disclosure import Sample
+from flobc.site.proposing import Terms, build_proposal
+from flobc.site.requests import Approve
 from flobc.task_api.model_spec import build_model_spec
 from flobc.tasks.evaluate import evaluate_export
 from flobc.tasks.predict import predict
 from tests.support.chats import CHATS, TEMPLATE, build_chat, require_exported, write_chat_model, write_chats
+from tests.support.memory_sites import memory_sites
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -52,7 +57,7 @@ def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
 
 def test_invalid_tokenizer_template_or_adapter_configuration(base):
     """CHAIN-19, CHAIN-38: a forger who also rewrites the manifest is found, and so is a party with another template."""
-    assert main("run chats.jsonl --model base --trainers 1 --validators 1 --rounds 1 --steps 2 --dir run".split()) == 0
+    assert main(f"run {TASK} --data-dir . --trainers 1 --validators 1 --rounds 1 --steps 2 --dir run".split()) == 0
     assert main(["model", "export", "run", "--out", "out"]) == 0
     changes = {
         "adapter_config.json": ('"lora_alpha": 16', '"lora_alpha": 61'),
@@ -165,3 +170,15 @@ def test_a_base_without_a_name_is_exported_beside_an_adapter_that_only_peft_read
         base, Path("out"), lambda: transformers.LlamaForCausalLM(config), adapter=peft.VeraConfig()
     )
     assert not report.tensors.absent
+
+
+def test_a_site_checks_a_study_on_chats(tmp_path):
+    with memory_sites(tmp_path) as sites:
+        sites["south"].runner.table = chats = write_chats(tmp_path / "own.jsonl", 120)
+        terms = Terms("relapse", "Answer questions", "patients", sites.now_s + 1000)
+        task = TaskUri("patients", model="./base", kind="chats")
+        proposal = build_proposal(sites.federation.newest, terms, task, {}, Sample(chats))
+        assert sites["north"].ask(proposal) == ""
+        assert sites["south"].ask(Approve(sites["north"].get_view().digest)) == ""
+        check = sites["south"].get_view().check
+    assert (check.findings, check.trained, proposal.schema) == ((), 72, b"")

@@ -36,7 +36,9 @@ def run_job(assignment, table):
     data = assignment.folder / "data"
     for name in assignment.datasets:
         (data / name).mkdir(parents=True)
-        (data / name / "patients.csv").symlink_to(table)
+        (data / name / f"patients{table.suffix}").symlink_to(table)
+        if table.with_name("base").is_dir():  # a pretrained model
+            (data / name).with_name("base").symlink_to(table.with_name("base"))
     with chdir(assignment.folder), patch.dict(os.environ):
         return Job(assignment.folder / "input", data).check()
 

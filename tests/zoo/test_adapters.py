@@ -1,4 +1,4 @@
-"""Every method of peft is exported with the chain's outputs, or refused before a chain exists."""
+"""The methods of peft are exported with the chain's outputs."""
 
 import pytest
 
@@ -9,8 +9,8 @@ pytestmark = [pytest.mark.zoo, pytest.mark.slow]
 LAYERS = {"target_modules": ["q_proj", "v_proj"]}
 PROMPT = {"num_virtual_tokens": 3}
 PLAIN = (
-    "Lora BOFT Beft Lily LoHa LoKr OFT Vera Frod Pvera FourierFT Glora HRA UniLora Miss RandLora Road Hira Shira WaveFT "
-    "OSF Delora Gralora TinyLora Psoft Peanut Supertuning Deft Paca Adamss"
+    "Lora BOFT Beft Lily LoHa LoKr OFT Vera Frod Pvera FourierFT Glora HRA UniLora Miss RandLora Road Hira Shira "
+    "WaveFT OSF Delora Gralora TinyLora Psoft Peanut Supertuning Deft Paca Adamss"
 )
 CONFIGURATIONS = [
     *((name, LAYERS) for name in PLAIN.split()),

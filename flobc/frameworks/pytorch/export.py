@@ -10,8 +10,9 @@ from __future__ import annotations
 import copy
 import logging
 import tempfile
+import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -160,8 +161,13 @@ class ExportMixin:
         is_shipped = getattr(builder, "__module__", "").startswith("flobc.tasks.") and not list_model_files(model)
         if self._is_rehearsed or is_shipped:  # FLoBC's tests cover its own models, but not every pretrained one
             return
-        info = self.model_info()  # also because the factory's first module must not be changed
+        with ExitStack() as cleanup:
+            self._rehearse(model, build_task, cleanup)
+
+    def _rehearse(self, model: ModelSpec, build_task: Callable[[], Any] | None, cleanup: ExitStack) -> None:
+        info = self.model_info()
         module = self._factory.build(seed=0)
+        cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
         try:
             run = self._choose_run(module)
             expected = observe(move_weights(module), run)
@@ -243,6 +249,17 @@ class ExportMixin:
 def _run(batch: Batch, feeds_labels: bool, module: nn.Module) -> Any:
     """Return a module's outputs. It gets a copy of the batch, because some modules write to their inputs."""
     return copy.deepcopy(batch).feed(place_module(module), feeds_labels)
+
+
+def _remember_weights(module: nn.Module) -> list[tuple[weakref.ref[Any], Tensor]]:
+    return [(weakref.ref(each), each.detach().clone()) for each in module.parameters() if each.requires_grad]
+
+
+def _restore_weights(remembered: list[tuple[weakref.ref[Any], Tensor]]) -> None:
+    """Undo the move of weights that still exist, because a builder may put the same layers into each module."""
+    for reference, values in remembered:
+        if (weight := reference()) is not None:
+            weight.detach().copy_(values)
 
 
 def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:

@@ -71,7 +71,7 @@ def save_model(
 ) -> SavedModel:
     """Write a model of transformers or peft, with the files of :func:`digest_files`.
 
-    ``build_first`` returns the untrained module. Adapters that change their base need it, or this **raises** UsageError.
+    ``build_first`` returns the untrained module. Adapters that change their base need it. **Raises** UsageError.
     """
     base = _get_base(module)
     name = _name_base(base)
@@ -214,7 +214,9 @@ def _load(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: b
     words = getattr(saved.config, "vocab_size", None)
     if getattr(model.config, "vocab_size", None) != words:  # peft has saved the new embeddings
         model.resize_token_embeddings(words, mean_resizing=False)
-    adapted = import_library("peft").PeftModel.from_pretrained(model, str(saved.directory))
+    peft = import_library("peft")
+    is_trainable = peft.PeftConfig.from_pretrained(saved.directory).peft_type == "ADALORA"  # or it takes no labels
+    adapted = peft.PeftModel.from_pretrained(model, str(saved.directory), is_trainable=is_trainable)
     replaced = getattr(adapted.active_peft_config, "modules_to_save", None) or ()
     return adapted, [tensor for tensor in drawn if not any(f"{each}." in tensor for each in replaced)]
 

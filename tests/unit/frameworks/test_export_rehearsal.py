@@ -62,6 +62,14 @@ def test_invalid_constant_that_each_import_draws_anew(tmp_path, monkeypatch):
     assert not Path("run/genesis").exists()
 
 
+def test_the_users_own_layers_keep_their_weights():
+    layer = nn.Linear(8, 2)
+    before = layer.weight.tolist()
+    task = build_task(lambda: nn.Sequential(layer))
+    task.rehearse_export(build_model_spec(task.model_info(), 64), None)
+    assert layer.weight.tolist() == before
+
+
 def build_tuned(kind):
     module = nn.Sequential(nn.Linear(8, 8).requires_grad_(False), nn.Linear(8, 2))
     if kind == "closure":
