@@ -67,7 +67,10 @@ def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...
     task = parse_data_name(rest)
     criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
     sentences = [f"The outcome was the column “{task.label}”."] if task.label else []
-    sentences.append(f"Patients were included if they had a known outcome{criteria}.")
+    included = f"Patients were included if they had a known outcome{criteria}."
+    sentences.append(
+        "Each chat counted as one patient, and its answers were the outcome." if task.has_chats else included
+    )
     if has_model:
         sentences.append(f"The model was {_MODELS.get(task.model, f'the pretrained {task.model}')} with {weights}.")
         if task.model in ("", "mlp"):

@@ -26,6 +26,7 @@ from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
 from flobc.frameworks.pytorch.model_factory import read_vector
+from flobc.frameworks.pytorch.model_probe import ModelTraits
 from flobc.frameworks.pytorch.nested_labels import require_tensor
 from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
 from flobc.frameworks.pytorch.placement import find_device
@@ -151,9 +152,17 @@ class ChatTask(DataTask):
         return build_splits([encoded.examples[each] for each in rows], rows, groups)
 
     def _load_few(self) -> Examples:
-        """Return made-up tokens for trial passes, which would take minutes with long chats and a large model."""
+        """Return made-up tokens for the export's check, which would take minutes with long chats and a large model."""
         tokens = np.arange(1, 9).reshape(2, 4)
         return Examples({"input_ids": tokens, "attention_mask": np.ones_like(tokens)}, tokens)
+
+    def _probe(self, few: Examples) -> ModelTraits:
+        """Return the traits without trial passes. ``remembers`` makes the first training check them."""
+        config = self._get_pretrained(self._source).config.get_text_config().to_dict()
+        draws = any(value for name, value in config.items() if "drop" in name)
+        return ModelTraits(
+            draws_training=draws, draws_evaluation=False, recomputes=False, remembers=True, moving=frozenset()
+        )
 
     def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
         return (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)

@@ -85,6 +85,7 @@ class ModelFactory:
         self._base = None
         if self._is_large:
             free_modules()
+        self._is_large = False  # nothing is left to free until the next module is built
 
     def stop_sharing(self, written: Collection[str]) -> None:
         """Build each module anew from now on, if a shared parameter is among the tensors that training has written."""
