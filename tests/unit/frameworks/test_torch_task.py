@@ -493,7 +493,7 @@ def test_the_example_task_learns():
     [
         {"optimizer": "lion"},
         {"epochs": None},
-        {"epochs": 1, "steps": 1},
+        {"epochs": 2, "steps": 1},
         {"epochs": 0},
         {"batch_size": 0},
         {"learning_rate": 0.0},
