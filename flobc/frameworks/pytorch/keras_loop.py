@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.batches import Batches
 from flobc.frameworks.pytorch.determinism import own_randomness
-from flobc.frameworks.pytorch.keras_models import list_seeds, unwrap_keras, using_keras_device
+from flobc.frameworks.pytorch.keras_models import list_layers, list_seeds, unwrap_keras, using_keras_device
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
 from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.objectives import Measure
@@ -147,7 +147,7 @@ class _RoundCallback(keras.callbacks.Callback):  # type: ignore[misc]
             for variable, value in zip(list_seeds(self.model), self._checkpoint["seeds"], strict=True):
                 variable.assign(value)
             return
-        held = (value for layer in self.model.modules() for value in vars(layer).values())
+        held = (value for layer in list_layers(self.model) for value in vars(layer).values())
         generators = (each for each in held if isinstance(each, keras.random.SeedGenerator))
         chosen = {id(each.state) for each in generators if each.get_config()["seed"] is not None}
         for variable in list_seeds(self.model):

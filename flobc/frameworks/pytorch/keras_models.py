@@ -39,7 +39,8 @@ class KerasModule(nn.Module):
         for weight in model.weights:
             name = _TORCH_NAMES.get(weight.name, _UNSTABLE.sub("", weight.name))
             self._add(name, weight.value, is_trained=weight.trainable)
-        for path, buffer in model.named_buffers():  # of torch modules inside the model
+        buffers = {buffer: path for layer in list_layers(model) for path, buffer in layer.named_buffers()}
+        for buffer, path in buffers.items():  # of torch modules inside the model
             self._add(path.rpartition(".")[2], buffer, is_trained=False)
         self.seeds = [variable.value for variable in list_seeds(model)]  # so that they are reset with the module
 
@@ -52,6 +53,16 @@ class KerasModule(nn.Module):
         """Return the model's outputs."""
         with using_keras_device(find_device(self)):
             return self.get_model()(named or (inputs[0] if len(inputs) == 1 else list(inputs)), training=self.training)
+
+
+def list_layers(model: Any) -> list[Any]:
+    """Return a model and all its layers. Torch's ``modules`` misses those in lists, and ``layers`` nested ones."""
+    layers = [model]
+    for layer in layers:
+        for value in vars(layer).values():
+            parts = value if isinstance(value, list) else [value]
+            layers.extend(part for part in parts if is_of_keras(part) and part not in layers)
+    return layers
 
 
 def list_seeds(model: Any) -> list[Any]:
