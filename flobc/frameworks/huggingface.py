@@ -25,6 +25,7 @@ from flobc.frameworks.pytorch.huggingface_files import (
     import_library,
     load_checkpoint,
     load_tokenizer,
+    note_tokenizer,
     quietly,
 )
 from flobc.frameworks.pytorch.objectives import IGNORED
@@ -195,6 +196,7 @@ def tokenize(
     """
     if isinstance(tokenizer, str | Path):
         tokenizer = load_tokenizer(str(tokenizer))
+    note_tokenizer(tokenizer)
     if labels is None and len(texts) and not isinstance(texts[0], str):
         chats = [parse_chat(each if isinstance(each, Mapping) else {"messages": each}, "A chat") for each in texts]
         encoded_chats = encode_chats(tokenizer, chats, max_length)

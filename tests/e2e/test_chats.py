@@ -7,11 +7,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from flobc import DataSource, TrainSettings, get_task
+from flobc import DataSource, Splits, TrainSettings, get_task, run
 from flobc.cli.main import main
 from flobc.data.task_uri import TaskUri
 from flobc.errors import DataError, UsageError, VerificationError
-from flobc.frameworks.huggingface import tokenize
+from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
 from flobc.frameworks.pytorch.batches import load_batch
 from flobc.frameworks.pytorch.huggingface_files import load_tokenizer
 from flobc.model_export.proof import hash_files, verify_model
@@ -182,3 +182,15 @@ def test_a_site_checks_a_study_on_chats(tmp_path):
         assert sites["south"].ask(Approve(sites["north"].get_view().digest)) == ""
         check = sites["south"].get_view().check
     assert (check.findings, check.trained, proposal.schema) == ((), 72, b"")
+
+
+def test_invalid_loader_with_a_tokenizer_from_elsewhere(base):
+    (shutil.copytree(base, Path("other")) / "chat_template.jinja").write_text(f"please {TEMPLATE}")
+    task = build_hugging_face_task("t", base, lambda _: Splits(*[tokenize("other", CHATS)] * 3), kind="CausalLM")
+    with pytest.raises(UsageError, match="pass it to the task as tokenizer="):
+        run(task=task, trainers=1, validators=1)
+
+
+def test_chats_train_with_differential_privacy():
+    result = run(task=TASK, trainers=1, validators=1, workers=1, rounds=1, dp_epsilon=8)
+    assert result.history[0]["accepted"] == 1

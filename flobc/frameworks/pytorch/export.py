@@ -31,6 +31,7 @@ from flobc.frameworks.pytorch.huggingface_files import (
     find_tokenizer,
     has_adapter,
     is_of_transformers,
+    load_tokenizer,
 )
 from flobc.frameworks.pytorch.keras_models import is_of_keras, unwrap_keras, wrap_keras
 from flobc.frameworks.pytorch.model_factory import (
@@ -92,6 +93,7 @@ class ExportMixin:
     _factory: ModelFactory
     _objective: Objective
     _is_rehearsed = False
+    _used_tokenizer: Any = None
 
     def model_info(self) -> ModelInfo:
         """Return the module's tensors."""
@@ -176,18 +178,32 @@ class ExportMixin:
             return
         computed = _list_computed(self.build_model) if build_task else []
         job = (model, read_vector(module, info), run, expected) if computed else ()
-        with tempfile.TemporaryDirectory() as folder, self._explaining_export():
-            if is_of_transformers(module):
-                check = partial(check_folder, self._save_model(module, Path(folder)))
-            else:
-                check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
-            del module
-            self._factory.release()
-            check(run, expected)
+        with tempfile.TemporaryDirectory() as folder:
+            with self._explaining_export():
+                if is_of_transformers(module):
+                    check = partial(check_folder, self._save_model(module, Path(folder)))
+                else:
+                    check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
+                del module
+                self._factory.release()
+                check(run, expected)
+            self._check_tokenizer(Path(folder))
         if computed:
             self._factory.release()
             self._check_in_new_process(build_task, job, computed)
         self._is_rehearsed = True
+
+    def _check_tokenizer(self, folder: Path) -> None:
+        """Check that an exported tokenizer is the one that the loader has used. **Raises** UsageError."""
+        used = self._used_tokenizer
+        if used is None or not (folder / "tokenizer_config.json").exists():
+            return
+        exported = load_tokenizer(str(folder))
+        if (exported.get_vocab(), exported.chat_template) != (used.get_vocab(), used.chat_template):
+            raise UsageError(
+                f"The loader of {self.name} uses another tokenizer than its export would have; pass it to the task "
+                "as tokenizer=."
+            )
 
     def _check_tensors(self, stored: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
         """Warn if a module with another seed has other outputs after it has loaded the ``stored`` state dict."""

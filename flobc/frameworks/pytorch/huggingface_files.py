@@ -7,6 +7,7 @@ import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 import torch
@@ -18,6 +19,7 @@ from flobc.user_code.references import find_references
 
 REVISION = "base_model_revision"
 """The field of a model's configuration in which FLoBC records the commit of the pretrained model."""
+_used: ContextVar[list[Any]] = ContextVar("tokenizers")
 
 
 @explaining_missing_extras()
@@ -145,3 +147,18 @@ def find_tokenizer(*functions: Any) -> Any:
             "pass the model's tokenizer to the task as tokenizer=."
         )
     return found[0] if found else None
+
+
+@contextmanager
+def recording_tokenizers() -> Iterator[list[Any]]:
+    """Context manager: yield a list that gets each tokenizer of :func:`note_tokenizer`."""
+    token = _used.set([])
+    try:
+        yield _used.get()
+    finally:
+        _used.reset(token)
+
+
+def note_tokenizer(tokenizer: Any) -> None:
+    """Record that a task's loader uses this tokenizer."""
+    _used.get([]).append(tokenizer)

@@ -38,6 +38,7 @@ from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.export import ExportMixin
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.frameworks.pytorch.huggingface_files import recording_tokenizers
 from flobc.frameworks.pytorch.library_loop import Progress, Round, decode_progress, encode_progress, warn_once
 from flobc.frameworks.pytorch.library_losses import build_objective, get_ignored, note_reduction
 from flobc.frameworks.pytorch.lightning_modules import apply_batch_hooks, has_batch_hooks
@@ -279,7 +280,9 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
 
     def load(self, source: DataSource) -> Splits:
         """Return the loader's data set. **Raises** DataError when the loader fails."""
-        splits = call_loader(self.name, self.load_splits, source)
+        with recording_tokenizers() as used:
+            splits = call_loader(self.name, self.load_splits, source)
+        self._used_tokenizer = used[0] if used else None
         if self._few is None:  # a validator may have no training data
             self._few = next((take_few(part) for part in (splits.train, splits.validation) if len(part)), None)
         parts = {"training": splits.train, "validation": splits.validation, "test": splits.test}
