@@ -19,7 +19,7 @@ from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_
 from flobc.config.value_types import accept_plain, expand_path, path, text
 from flobc.data.loader import TABLES, DataOptions, count_groups, list_chat_files
 from flobc.data.partitioning import BY_SITE
-from flobc.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
+from flobc.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
 from flobc.errors import UsageError
 from flobc.tasks import shipped_names
 from flobc.tasks.export_files import read_exported_encoding
@@ -79,7 +79,6 @@ class OwnData:
     text: str | None
     tune: str | None
     image_size: str | None
-    validation_examples: str | None
     schema: Path | None
     start_from: Path | None
 
@@ -131,12 +130,6 @@ own_data_options = bundle(
         section=_OWN,
     ),
     option("--image-size", text("a size", metavar="PIXELS"), "width and height to scale images to", section=_OWN),
-    option(
-        "--validation-examples",
-        text("a number", metavar="N"),
-        f"examples on which each validator scores a pretrained model (default: {VALIDATION_EXAMPLES})",
-        section=_OWN,
-    ),
     option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
     option("--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN),
 )
@@ -239,7 +232,7 @@ def describe_task(own: OwnData, path: str, model: str, sample: Path | None) -> T
 
     **Raises** UsageError if they contradict each other.
     """
-    names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune", "validation_examples")
+    names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune")
     chosen = {name: getattr(own, name) or "" for name in names}
     if sample is not None and not path.lower().endswith(CHAT_FILE) and list_chat_files(sample):
         chosen["kind"] = CHAT_KIND

@@ -93,8 +93,11 @@ class Parameter:
 
     @property
     def is_steerable(self) -> bool:
-        """Whether this is a training setting that a plan can change. The codec is chosen for one optimizer."""
-        return self.group == TRAINING and self.name != "optimizer"
+        """Whether this is a training setting that a plan can change.
+
+        The codec is chosen for one optimizer, and the backstop compares losses on one sample.
+        """
+        return self.group == TRAINING and self.name not in ("optimizer", "validation_examples")
 
     def get(self, settings: ResolvedSettings) -> Any:
         """Return the parameter's value in ``settings``."""

@@ -30,8 +30,6 @@ _NOT_FOR_CHATS = ("label", "schema", "size", "drop", "class_weight", "text", "sp
 ALL_WEIGHTS = "all"
 TUNINGS = ("lora", ALL_WEIGHTS)
 """The values of ``tune``. The first is the default."""
-VALIDATION_EXAMPLES = 64
-"""The default of ``validation_examples``. Scoring time grows with it, and not with the size of the data."""
 ENCODING = "encoding"
 """Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
 _REPEATABLE = ("drop", "where")
@@ -94,7 +92,6 @@ class TaskUri:
     - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights (:class:`Tuning`).
     - ``kind``: ``chats`` if the path is a folder of chat files.
     - ``start_from``: an exported model, whose weights and encoding the chain begins with.
-    - ``validation_examples``: on how many of its examples each validator scores a pretrained model.
     - ``where``: eligibility criteria such as ``age>=18``, which a row must all meet. It may also occur several times.
     """
 
@@ -110,7 +107,6 @@ class TaskUri:
     text: str = ""
     tune: str = ""
     start_from: str = ""
-    validation_examples: str = ""
     split_by: str = ""
     where: tuple[str, ...] = ()
     kind: str = ""
@@ -123,15 +119,11 @@ class TaskUri:
         if self.has_chats:
             self._validate_for_chats()
         parse_tuning(self.tune, has_chats=self.has_chats)
-        for name in ("text", "tune", "validation_examples"):
+        for name in ("text", "tune"):
             if getattr(self, name) and not is_pretrained(self.model):
-                option = name.replace("_", "-")
-                raise UsageError(f"--{option} needs a pretrained model; name one, such as --model {TEXT_MODEL}.")
+                raise UsageError(f"--{name} needs a pretrained model; name one, such as --model {TEXT_MODEL}.")
         if self.size and not (self.size.isdecimal() and int(self.size) >= 8):
             raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {self.size!r}.")
-        count = self.validation_examples
-        if count and not (count.isdecimal() and int(count) >= 2):
-            raise UsageError(f"--validation-examples must be a whole number of at least 2, not {count!r}.")
 
     @property
     def has_chats(self) -> bool:

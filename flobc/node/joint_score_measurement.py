@@ -6,6 +6,7 @@ cosine with the reference: positive if the validator's training does what the up
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
 many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
+With a large model, it is always one training, and both use a sample (:mod:`flobc.task_api.validation_budget`).
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -14,14 +15,16 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
-from contextlib import suppress
+import tempfile
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import replace
-from functools import partial
 
 import numpy as np
 
-from flobc.errors import DataError, NotFoundError, TransientError
+from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.round_results import get_inputs
@@ -35,33 +38,80 @@ from flobc.task_api.calls import evaluate_many, train_many
 from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
 from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
 from flobc.task_api.train_settings import decode_train_settings
+from flobc.task_api.validation_budget import get_sample_size, sample_evenly
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
 _KEPT_BYTES = 1 << 25
-"""A larger direction is computed again in the next round, because the memory would count more than the time."""
+"""A larger direction is kept in a file, and the validators of one process take turns to compute it."""
+_PIECE = 1 << 18
+"""So many numbers of such a file are read at a time."""
+_large_pass = threading.Lock()
 
 logger = logging.getLogger(__name__)
 
 
-class References:
-    """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept."""
+class _DirectionFile:
+    """A direction in a temporary file, which exists as long as this object. **Raises** OSError."""
 
-    def __init__(self, engine: LearningEngine, shard: Examples) -> None:
+    def __init__(self, direction: Vector) -> None:
+        self._file = tempfile.TemporaryFile(prefix="flobc-", buffering=0)  # noqa: SIM115 - closed with this object
+        weakref.finalize(self, self._file.close)
+        direction.tofile(self._file)
+
+    def add_to(self, total: Vector) -> None:
+        self._file.seek(0)
+        for start in range(0, len(total), _PIECE):
+            total[start : start + _PIECE] += np.fromfile(self._file, np.float32, _PIECE)
+
+
+_Direction = Vector | _DirectionFile
+
+
+def _add_up(directions: Sequence[_Direction], size: int) -> Vector:
+    total = np.zeros(size, np.float32)
+    for direction in directions:
+        if isinstance(direction, _DirectionFile):
+            direction.add_to(total)
+        else:
+            total += direction
+    return total
+
+
+def _needs_files(engine: LearningEngine) -> bool:
+    return 4 * engine.coding.layout.trained > _KEPT_BYTES
+
+
+class References:
+    """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept.
+
+    ``evaluated`` is the part of the shard on which the validator measures losses.
+    """
+
+    def __init__(self, engine: LearningEngine, shard: Examples, evaluated: Examples) -> None:
         self._engine = engine
         self._shard = shard
-        self._known: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._evaluated = evaluated
+        self._budget = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
+        self._needs_all_steps = False
+        self._known: ByteBoundedMemo[_Direction] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
-        self._keeps = 4 * engine.coding.layout.trained <= _KEPT_BYTES
 
-    def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
+    def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> _Direction:
         """Return the direction in which training moves the model of a block: of length 1, or zeros if there is none.
 
         ``training`` has the settings in force. **Shapes**: ``model`` (D,); the result has only the trained parameters.
         """
         key = digest + height.to_bytes(8)
-        compute = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
-        return self._known.get(key + training.encode(), compute) if self._keeps else compute()
+
+        def compute() -> _Direction:
+            direction = self._train(model, height, training, derive_seed(0, "reference", key.hex()))
+            if _needs_files(self._engine):
+                with suppress(OSError):  # without room for the file, memory serves as well
+                    return _DirectionFile(direction.astype(np.float32, copy=False))
+            return direction
+
+        return self._known.get(key + training.encode(), compute)
 
     def get_constant_loss(self, parent: Vector, parent_loss: float) -> float:
         """Return the loss of a constant answer. It is measured once (JOINT-3).
@@ -74,7 +124,7 @@ class References:
             constant[: self._engine.coding.layout.trained] = 0
             try:
                 with np.errstate(all="ignore"):  # a task may divide by a norm
-                    loss = evaluate_many(self._engine.task, [constant], self._shard)[0].loss
+                    loss = evaluate_many(self._engine.task, [constant], self._evaluated)[0].loss
             except (TransientError, WorkerDied):
                 raise
             except Exception:  # a user's task may raise anything for such a model
@@ -96,12 +146,15 @@ class References:
         settings = engine.task.default_settings if is_private else decode_train_settings(training)
         settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
         try:
+            if self._budget is not None:
+                sample = sample_evenly(self._shard, min(self._budget, REFERENCE_EXAMPLES), seed)
+                return self._train_once(model, sample, settings, seed)
             direction = _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
             if settings.optimizer == "sgd" or _has_own_loop(engine.task):
                 return direction
             # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
             # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-            plain = replace(settings, optimizer="sgd", momentum=0.0, weight_decay=0.0)
+            plain = _to_plain_sgd(settings)
             direction += _normalize(train_briefly(engine.task, model, self._shard, plain, seed)[:trained])
         except (TransientError, WorkerDied):
             raise
@@ -109,6 +162,44 @@ class References:
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(trained, np.float32)
         return _normalize(direction)
+
+    def _train_once(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:
+        """Return the direction from a single pass over ``sample``."""
+        task = self._engine.task
+
+        def train(chosen: TrainSettings) -> Vector:
+            return _normalize(train_briefly(task, model, sample, chosen, seed)[: self._engine.coding.layout.trained])
+
+        if not _has_own_loop(task):
+            if settings.optimizer == "sgd":
+                return train(settings)
+            direction = train(_to_plain_sgd(settings))
+            # Adam's first step is the sign of the gradient, so one pass gives both parts of the direction.
+            signs = _normalize(np.sign(direction))
+            return _normalize(np.add(direction, signs, out=direction))
+        if not self._needs_all_steps:
+            # The errors of a loop that has taken no step, and of a schedule that has no room.
+            with suppress(UsageError, ArithmeticError, ValueError):
+                if (direction := train(_limit_to_epoch(settings, len(sample)))).any():
+                    return direction
+        direction = train(settings)
+        if direction.any() and not self._needs_all_steps:
+            self._needs_all_steps = True
+            logger.warning(
+                "The task's loop learns nothing from one pass over %d examples, so a validator takes as many steps as "
+                "a trainer; to save time, let the loop step after its last batch, or raise --validation-examples.",
+                len(sample),
+            )
+        return direction
+
+
+def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:
+    return replace(settings, optimizer="sgd", momentum=0.0, weight_decay=0.0)
+
+
+def _limit_to_epoch(settings: TrainSettings, examples: int) -> TrainSettings:
+    batches = math.ceil(examples / settings.batch_size)
+    return replace(settings, steps=min(settings.steps, batches)) if settings.steps else replace(settings, epochs=1)
 
 
 def _normalize(change: Vector) -> Vector:
@@ -138,6 +229,16 @@ def assess(
 
     **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
     """
+    with _large_pass if _needs_files(engine) else nullcontext():
+        return _measure(engine, duty, references, evaluate)
+
+
+def _measure(
+    engine: LearningEngine,
+    duty: Assess,
+    references: References,
+    evaluate: Callable[[bytes, Vector], tuple[Evaluation, float]],
+) -> Measurement:
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
     restart = scoring.current.backstop is not Backstop.NONE
@@ -150,8 +251,9 @@ def assess(
     # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
     # they can reverse the first step of a network, and training then continues in their direction.
     before = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
-    reference = before + references.get_direction(built.result.model, built.model, scoring.height, duty.training)
+    after = references.get_direction(built.result.model, built.model, scoring.height, duty.training)
     last_step = _get_last_step(engine, duty)
+    reference = _add_up([before, after], engine.coding.layout.trained)  # last, when the least memory is in use
     pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
     headers = [header for item, header in pairs if item.is_scored]
     with np.errstate(all="ignore"):
@@ -186,10 +288,7 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
         parts = [shard]
     # A loop that a person wrote may rely on its number of steps, as a schedule of the learning rate does.
     if not _has_own_loop(task):
-        batches = math.ceil(len(parts[0]) / settings.batch_size)
-        settings = (
-            replace(settings, steps=min(settings.steps, batches)) if settings.steps else replace(settings, epochs=1)
-        )
+        settings = _limit_to_epoch(settings, len(parts[0]))
     changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
     with np.errstate(all="ignore"):
         return sum(changes, start=next(changes))

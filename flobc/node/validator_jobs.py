@@ -19,8 +19,9 @@ from flobc.protocol.messages import BaseReport, Fault, Measurement, RoundResult,
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import compute_score
-from flobc.task_api.calls import evaluate_many, evaluate_with_metric, sample_validation
+from flobc.task_api.calls import evaluate_many, evaluate_with_metric
 from flobc.task_api.task import Evaluation, Examples, Vector
+from flobc.task_api.validation_budget import get_sample_size, sample_evenly
 
 MAX_AHEAD = 4096
 """So many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""
@@ -66,8 +67,10 @@ class LocalScorer:
 
     def __init__(self, engine: LearningEngine, shard: Examples) -> None:
         self._engine = engine
-        self._shard = sample_validation(engine.task, shard)
-        self._references = References(engine, self._shard)
+        self._shard = sample_evenly(shard, get_sample_size(engine.genesis))
+        if len(self._shard) < len(shard):
+            logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
+        self._references = References(engine, shard, self._shard)
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[tuple[Evaluation, float]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
         self._judged: ByteBoundedMemo[tuple[int, int]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)

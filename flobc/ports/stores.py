@@ -102,6 +102,10 @@ class LazyChunks(Sequence[bytes]):
         return self.load(indices) if isinstance(indices, int) else [self.load(position) for position in indices]
 
 
+MAX_MODEL_BYTES = 1 << 32
+"""Longest model or payload that stores and peers read. A node holds about ten copies of it."""
+
+
 @dataclass(frozen=True)
 class Payload:
     """An update's signed header and its encoded chunks, which match the header's Merkle root."""

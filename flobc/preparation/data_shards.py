@@ -27,8 +27,10 @@ from flobc.data.party_files import find_nonfinite_value
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import UsageError
 from flobc.node.seeds import derive_seed
+from flobc.protocol.genesis import Genesis
 from flobc.task_api.capabilities import NotingTask, PartitionedTask, has_capability
 from flobc.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
+from flobc.task_api.validation_budget import describe_sample, get_sample_size
 
 _SHOWN_GROUPS = 20
 
@@ -128,9 +130,12 @@ class Shards:
         return [float(np.average(by_class, weights=row)) for row in counts]
 
 
-def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards) -> list[str]:
+def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, genesis: Genesis) -> list[str]:
     """Return the sentences of ``Shards.describe``, and what it means for scores that the nodes are sites."""
     notes = shards.describe(task)
+    size = get_sample_size(genesis)
+    if size and isinstance(shards.validators, LazyShards) and max(map(len, shards.validators.rows)) > size:
+        notes.append(describe_sample(size))
     if settings.known_to_differ != NO_TRAINERS:
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
     are_sites = settings.validator_partition in (BY_SITE, "groups")

@@ -17,6 +17,7 @@ from flobc.data.task_uri import ENCODING
 from flobc.errors import ParameterError, UsageError
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
+from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.preparation.data_shards import LazyShards, Shards, build_shards, find_source
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
@@ -159,6 +160,7 @@ def build_genesis(
     """
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(settings.data_directory, settings.seed))
+    _validate_size(task)
     if settings.params.privacy.noise:
         require_gradients(task)
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
@@ -199,6 +201,14 @@ def build_genesis(
     if settings.preset in WARNINGS:
         logger.warning("%s", WARNINGS[settings.preset])
     return genesis, initial
+
+
+def _validate_size(task: Task) -> None:
+    if 4 * (size := task.model_info().size) > MAX_MODEL_BYTES:
+        raise UsageError(
+            f"{task.name} trains {size:,} weights, but the limit is {MAX_MODEL_BYTES // 4:,} ({MAX_MODEL_BYTES >> 30} "
+            "GiB in float32); freeze some of them, or train an adapter such as LoRA (`flobc docs sizing`)."
+        )
 
 
 def rehearse_export(task: Task, name: str, model: ModelSpec, source: DataSource) -> None:

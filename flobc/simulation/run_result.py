@@ -44,6 +44,7 @@ from flobc.protocol.trust import WEIGHT_ONE
 from flobc.simulation.steering import get_training
 from flobc.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
 from flobc.task_api.shuffled_labels import compare_with_shuffled_labels
+from flobc.task_api.split_overlap import describe_overlap
 from flobc.task_api.task import Examples, Splits, Vector
 from flobc.task_api.triggers import Probe, TriggerResult, describe_backdoors, measure_triggers
 from flobc.text.formatting import show_count
@@ -277,6 +278,8 @@ class RunResult:
         """What is wrong with the last model, such as a backdoor or that it always answers the same, and what to try."""
         task = self.prepared.task
         advice = list(describe_backdoors(self._trigger_results).values())
+        if self.splits is not None:
+            advice += describe_overlap(self.splits)
         if has_capability(task, AdvisingTask):
             advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
         else:

@@ -139,8 +139,8 @@ def run_chain(
     validation = shards.validators[0] if shards.splits is None else shards.splits.validation
     probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
     observer = observer or Observer()
-    observer.on_data(list_data_notes(settings, task, shards))
     prepared = prepare_run(settings, task, shards, root)
+    observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
     workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)

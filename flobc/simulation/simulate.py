@@ -89,8 +89,8 @@ def run_simulation(
     task = task or get_task(settings.task)
     observer = observer or Observer()
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
-    observer.on_data(list_data_notes(settings, task, shards))
     prepared = prepare_chain(simulation, task, shards)
+    observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
     get_monitored(prepared.genesis, simulation.settings.monitor)  # refuses before anything is written
     uses_processes = named and workers > 1 and gains_from_processes(simulation, task, shards)
     processes = open_processes(settings, task, workers if uses_processes else 1, is_named=named)

@@ -30,7 +30,6 @@ from flobc.task_api.calls import (
     judge_many,
     measure,
     prefers_many,
-    sample_validation,
     train_many,
 )
 from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
@@ -75,7 +74,6 @@ class TaskInProcesses(RemoteTraining):
         self.evaluate = task.evaluate
         self.get_chain_metric = functools.partial(get_chain_metric, task)
         self.prefers_many = functools.partial(prefers_many, task)
-        self.sample_validation = functools.partial(sample_validation, task)
         if has_capability(task, PartitionedTask):
             self.load_partitions = task.load_partitions
         if has_capability(task, LoopDeclaringTask):

@@ -17,7 +17,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import MAX_RECORD_BYTES, EarlierModel, Proposal
 
-_FREE = ("path", "where", "class_weight", "validation_examples")
+_FREE = ("path", "where", "class_weight")
 """The options of a task that do not change its model."""
 _RECORD_BYTES = 1000
 """Room for a record's key and signature, and for the names in a series."""

@@ -13,7 +13,6 @@ from flobc.task_api.capabilities import (
     FeedbackTask,
     JudgingTask,
     MeasuringTask,
-    SamplingTask,
     StateDeclaringTask,
     StatefulTask,
     has_capability,
@@ -84,11 +83,6 @@ def evaluate_with_metric(task: Task, vector: Vector, examples: Examples, name: s
         return task.evaluate_with_metric(vector, examples, name)
     evaluation = evaluate_many(task, [vector], examples)[0]
     return evaluation, evaluation.accuracy if name == ACCURACY.name else math.nan
-
-
-def sample_validation(task: Task, examples: Examples) -> Examples:
-    """Return the examples that a validator with this shard uses: all, unless the task chooses some."""
-    return task.sample_validation(examples) if has_capability(task, SamplingTask) else examples
 
 
 def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:

@@ -196,13 +196,6 @@ class FeedbackTask(Protocol):
         """Train like ``train_with_state``, with the results of the earlier rounds."""
 
 
-class SamplingTask(Protocol):
-    """A task whose model is so slow that validators should use only some of their examples."""
-
-    def sample_validation(self, examples: Examples) -> Examples:
-        """Return the examples of a validator's shard on which it measures all models. They must always be the same."""
-
-
 class JudgingTask(Protocol):
     """A task that can score a model without its running statistics.
 

@@ -80,15 +80,21 @@ def read_item(dataset: Any, index: int) -> Any:
         ) from error
 
 
-def describe_item(dataset: Any, index: int) -> str:
-    """Return an example's number in the dataset behind any ``Subset`` or ``ConcatDataset``, and its files if known."""
+def locate_item(dataset: Any, index: int) -> tuple[Any, int]:
+    """Return the dataset behind any ``Subset`` or ``ConcatDataset``, and an example's number in it."""
     if type(dataset).__name__ == "Subset":
-        return describe_item(dataset.dataset, int(dataset.indices[index]))
+        return locate_item(dataset.dataset, int(dataset.indices[index]))
     if type(dataset).__name__ == "ConcatDataset":
         for part in dataset.datasets:
             if index < len(part):
-                return describe_item(part, index)
+                return locate_item(part, index)
             index -= len(part)
+    return dataset, index
+
+
+def describe_item(dataset: Any, index: int) -> str:
+    """Return an example's number as ``locate_item`` finds it, and its files if known."""
+    dataset, index = locate_item(dataset, index)
     files = " and ".join(_iterate_files(dataset, index))
     return f"example {index} of {type(dataset).__name__}{files and f', from {files}'}"
 

@@ -215,7 +215,7 @@ class DatasetExamples(Examples):
         validate_complete(self.dataset)
         self.indices = np.array(range(len(dataset)) if self.loader is None else list_sampled(dataset), np.int64)
         self.weights: Any = None if self.loader is None else getattr(self.loader.sampler, "weights", None)
-        self.is_held_out = False
+        self.part = "train"
         self.split_item = partial(split_item, label=label, inputs=[inputs] if isinstance(inputs, str) else inputs)
 
     def __repr__(self) -> str:
@@ -226,6 +226,11 @@ class DatasetExamples(Examples):
 
     def __getitem__(self, indices: Indices | slice) -> DatasetExamples:
         return self.with_indices(self.indices[indices])
+
+    @property
+    def is_held_out(self) -> bool:
+        """Whether these are validation or test examples."""
+        return self.part != "train"
 
     def with_indices(self, indices: Indices) -> DatasetExamples:
         """Return the examples with these indices in the dataset. **Shapes**: (N,)."""
@@ -264,9 +269,10 @@ class DatasetExamples(Examples):
 
     def _read_rows(self, place: int) -> list[Any]:
         with restoring_defaults():
-            return [self._to_row(self._read(index)[place]) for index in self.indices.tolist()]
+            return [self._to_row(self.read(index)[place]) for index in self.indices.tolist()]
 
-    def _read(self, index: int) -> tuple[Any, Any]:
+    def read(self, index: int) -> tuple[Any, Any]:
+        """Return inputs and label of an item of the dataset. This seeds the default generators."""
         # All nodes must find the same labels, or their partitions would overlap.
         fix_transforms([self.dataset, getattr(self.loader, "collate_fn", None)], index)
         item = read_item(self.dataset, index)
@@ -403,7 +409,7 @@ class Splits:
             part = given if isinstance(given, Examples) else DatasetExamples(given)
             if isinstance(part, DatasetExamples):
                 part = part[:]
-                part.is_held_out = name != "train"
+                part.part = name
             object.__setattr__(self, name, part)
         self._set_groups("groups", groups, "training", len(self.train))
         self._set_groups("validation_groups", validation_groups, "validation", len(self.validation))

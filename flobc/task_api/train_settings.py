@@ -45,6 +45,8 @@ class TrainSettings:
         schedule_rounds: The round at which the schedule ends.
         micro_batch_size: Gradient accumulation: a batch is computed in parts of so many examples; 0 means at once.
             The step is the same, unless examples affect each other, as with BatchNorm.
+        validation_examples: How many of its examples a validator uses in a round. 0 means all for a small model, and
+            a sample that suits the trainers' work for a large one (`flobc docs sizing`).
         round: The round that trains, from 1. FLoBC sets it.
 
     **Raises** UsageError if a value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
@@ -76,6 +78,7 @@ class TrainSettings:
     micro_batch_size: int = declare(
         0, "examples computed at once, with gradient accumulation; 0: a batch", read_if=(WITHOUT_NOISE,), is_rare=True
     )
+    validation_examples: int = declare(0, "examples that a validator uses; 0: all, but a sample for a large model")
     round: int = field(default=0, compare=False, repr=False)
     """Number of the round that trains, from 1, or 0 for no particular round. Users cannot set it."""
 
@@ -119,8 +122,9 @@ def list_train_settings(settings: TrainSettings) -> dict[str, object]:
 def encode_train_settings(settings: TrainSettings, budget: float = 0.0) -> str:
     """Return the settings and a privacy budget as JSON, the form that a genesis and a plan hold."""
     values = list_train_settings(settings) | ({BUDGET_NAME: budget} if budget else {})
-    if not settings.micro_batch_size:  # so chains without it keep their ids
-        del values["micro_batch_size"]
+    for name in ("micro_batch_size", "validation_examples"):
+        if not values[name]:  # so chains without it keep their ids
+            del values[name]
     return json.dumps(values, sort_keys=True, separators=(",", ":"))
 
 

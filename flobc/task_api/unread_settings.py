@@ -73,7 +73,7 @@ def _list_asked(task: Task, settings: TrainSettings) -> list[str]:
     """Return the settings that are on or differ from the task's own, unless it is known which ones the task reads."""
     if has_capability(task, SuggestingTask) or (has_capability(task, LoopDeclaringTask) and not task.has_own_loop):
         return []
-    own = _list_own(task) | {"proximal_mu": 0.0}
+    own = _list_own(task) | {"proximal_mu": 0.0, "validation_examples": settings.validation_examples}
     off = list_train_settings(TrainSettings())
     asked = [
         name

@@ -144,7 +144,7 @@ class ChatTask(DataTask):
         if not self._notes:  # a task may load its data several times
             for warning in (*describe_left_out(path), *encoded.warnings):
                 logger.warning("%s", warning)
-        self._notes = (*data.notes, *self._describe_sampling(splits))
+        self._notes = (*data.notes, *self._describe_start())
         owners = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
         rows = [np.flatnonzero(owners == number) for number in range(len(parts))]
         names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]

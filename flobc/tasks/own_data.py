@@ -41,7 +41,6 @@ from flobc.data.task_uri import (
     TABLE_MODELS,
     TEXT_MODEL,
     TUNINGS,
-    VALIDATION_EXAMPLES,
     TaskUri,
     format_encoding,
     is_pretrained,
@@ -67,7 +66,6 @@ from flobc.tasks.pretrained import (
     PretrainedModel,
     arrange_batches,
     choose_settings,
-    sample_evenly,
 )
 from flobc.tasks.rare_classes import (
     build_ranking_metrics,
@@ -94,7 +92,6 @@ class DataTask(TorchTask):
         self._pretrained: PretrainedModel | None = None
         self._kept: Mapping[str, Any] | None = None
         self._options = options
-        self._validation_examples = int(options.validation_examples or VALIDATION_EXAMPLES)
         self._data: LoadedData | None = None
         self._table: tuple[Path, DataOptions] | None = None
         self._notes: tuple[str, ...] = ()
@@ -194,10 +191,6 @@ class DataTask(TorchTask):
                 self._pretrained = PretrainedModel(self._options.model, source.directory, size)
             return self._pretrained
 
-    def sample_validation(self, examples: Examples) -> Examples:
-        """Return a sample with every class if the model is pretrained, and otherwise all examples."""
-        return sample_evenly(examples, self._validation_examples) if is_pretrained(self._options.model) else examples
-
     def require_gradients(self) -> None:
         """Check also that no example affects how the others are encoded. **Raises** UsageError.
 
@@ -255,18 +248,12 @@ class DataTask(TorchTask):
                 *data.notes,
                 *self._set_objective(classes, labels),
                 *notes,
-                *self._describe_sampling(data.splits),
+                *self._describe_start(),
             )
         return data.splits
 
-    def _describe_sampling(self, splits: Splits) -> Iterator[str]:
-        """Yield notes on which examples the figures come from."""
+    def _describe_start(self) -> Iterator[str]:
         options = self._options
-        if is_pretrained(options.model) and len(splits.validation) > self._validation_examples:
-            yield (
-                f"each validator scores on a sample of up to {self._validation_examples} of its examples"
-                f"{'' if options.has_chats else ', with every class'} (--validation-examples)"
-            )
         if options.start_from:
             yield f"starts from {options.start_from}; test examples on which it was trained flatter it"
 

@@ -25,7 +25,7 @@ from flobc.frameworks.huggingface import (
 from flobc.frameworks.pytorch.batches import Batch, group_by_length
 from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_image_processor, load_tokenizer
 from flobc.frameworks.pytorch.running_statistics import freeze_statistics
-from flobc.task_api.task import Examples, TrainSettings
+from flobc.task_api.task import TrainSettings
 
 MAX_TOKENS = 256
 """Longer texts are cut, because the time and memory of attention grow with the square of the length."""
@@ -185,23 +185,6 @@ def arrange_batches(batches: Iterable[Batch], kind: str, per_pass: int) -> Itera
         inputs: Any = batch.inputs
         # With the channels last in memory, convolutions need not reorder their inputs and outputs.
         yield Batch({"pixel_values": inputs["pixel_values"].to(memory_format=torch.channels_last)}, batch.labels)
-
-
-def sample_evenly(examples: Examples, count: int) -> Examples:
-    """Return ``count`` examples whose labels are distributed like all, plus one of each class that they would lack.
-
-    The sample is always the same, because the backstop compares the losses of different rounds (JOINT-8).
-    """
-    if len(examples) <= count:
-        return examples
-    labels = examples.labels if examples.labels.ndim == 1 else np.zeros(len(examples))  # chats have no classes
-    shuffled = np.random.RandomState(0).permutation(len(labels))  # a file may be sorted by site or by time
-    by_label = shuffled[np.argsort(labels[shuffled], kind="stable")]
-    rows = by_label[(2 * np.arange(count) + 1) * len(labels) // (2 * count)]
-    if labels.dtype.kind != "f":
-        classes, firsts = np.unique(labels, return_index=True)
-        rows = np.concatenate([rows, firsts[~np.isin(classes, labels[rows])]])
-    return examples[np.sort(rows)]
 
 
 def drop_padding(

@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING, ClassVar
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.ports.stores import LazyChunks, Payload, require_sealing
+from flobc.ports.stores import MAX_MODEL_BYTES, LazyChunks, Payload, require_sealing
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
@@ -21,8 +21,6 @@ from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_re
 if TYPE_CHECKING:
     from flobc.task_api.task import Vector
 
-MAX_TENSOR_BYTES = 1 << 32
-"""Longest file of a payload or model. A longer one would not fit into a reader's memory."""
 _MODEL_SUFFIX = ".model"
 _SMALL_BYTES = 1 << 19
 """A payload below this size is read at once and then cut into chunks. For larger ones, this copy takes too long."""
@@ -184,7 +182,7 @@ class FilePayloads:
         if file is None:
             return None
         with file:
-            size_bytes = measure_open(file, path, MAX_TENSOR_BYTES)
+            size_bytes = measure_open(file, path, MAX_MODEL_BYTES)
             if size_bytes < _SMALL_BYTES:
                 return decode_payload(file.read(size_bytes), update, path)
             header = _read_header(file, path, update)
@@ -221,7 +219,7 @@ class _DigestFiles:
 
     suffix: ClassVar[str]
 
-    def __init__(self, directory: Path, limit_bytes: int = MAX_TENSOR_BYTES, *, flush: bool = True) -> None:
+    def __init__(self, directory: Path, limit_bytes: int = MAX_MODEL_BYTES, *, flush: bool = True) -> None:
         self._directory = directory
         self._limit_bytes = limit_bytes
         self._flush = flush

@@ -10,9 +10,9 @@ import grpc
 import numpy as np
 
 from flobc.adapters.grpc.generated import pieces_pb2
-from flobc.adapters.grpc.streaming import MAX_MODEL_BYTES, MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
+from flobc.adapters.grpc.streaming import MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.ports.stores import Payload
+from flobc.ports.stores import MAX_MODEL_BYTES, Payload
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import MAX_CHUNKS
 from flobc.protocol.merkle import compute_step_digest, payload_root

@@ -16,7 +16,7 @@ import numpy as np
 
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
-from flobc.ports.stores import BlockStore, Readable
+from flobc.ports.stores import MAX_MODEL_BYTES, BlockStore, Readable
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.encoding import encode
 from flobc.task_api.task import Vector
@@ -33,8 +33,6 @@ MAX_OBJECT_BYTES = 1 << 28
 """Longest state or genesis, and longest block that a server sends."""
 MAX_BLOCK_BYTES = 1 << 26
 """Longest block that a client accepts. 10,000 updates with votes of 100 validators take 45 MB."""
-MAX_MODEL_BYTES = 1 << 32
-"""Longest model or payload. A longer one would not fit into a reader's memory."""
 
 MAX_HEIGHT = (1 << 64) - 1
 

@@ -17,9 +17,8 @@ from collections.abc import Iterator
 
 from flobc.adapters.redis.client import RETRY_DELAY_S, RedisClient
 from flobc.errors import DataError, TransientError
+from flobc.ports.stores import MAX_MODEL_BYTES
 
-MAX_VALUE_BYTES = 1 << 32
-"""Longest value that is read. A longer one would not fit into a reader's memory."""
 _BATCH_BYTES = 1 << 20
 """Bytes in one transaction or MGET.
 
@@ -125,7 +124,7 @@ class PagedValues:
         return [self.held, self._begun, self._get_piece_key(name, "")]
 
     def _parse_size(self, name: str, stored: bytes) -> int:
-        if not stored.isdigit() or int(stored) > MAX_VALUE_BYTES:
+        if not stored.isdigit() or int(stored) > MAX_MODEL_BYTES:
             raise DataError(
                 f"The size of {self._kind} {name} in Redis at {self._client.address} is damaged; store it again."
             )

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Any, Protocol
 
 import numpy as np
@@ -16,10 +17,12 @@ from torch import Tensor, nn
 
 from flobc.errors import DataError
 from flobc.frameworks.pytorch.determinism import build_generator
-from flobc.frameworks.pytorch.nested_labels import Labels, list_tensors, require_tensor, unwrap_labels
+from flobc.frameworks.pytorch.nested_labels import Labels, list_tensors, map_tensors, require_tensor, unwrap_labels
 from flobc.task_api import dataset_items
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
+
+logger = logging.getLogger(__name__)
 
 Inputs = Any
 """The arguments of a module: one tensor, or a dictionary of them. A dataset may also give a tuple, or any object."""
@@ -52,7 +55,8 @@ class BatchSource(Protocol):
 class Batch:
     """Examples as tensors, and the ``inferer`` through which a module gets them, if any.
 
-    ``collated`` is the batch as a dataset gave it, from which ``split_item`` took inputs and labels.
+    ``collated`` is the batch as a dataset gave it, from which ``split_item`` took inputs and labels. With a graph's
+    ``mask``, labels and outputs are only those of its nodes.
 
     **Shapes**: (N, ...) each.
     """
@@ -62,6 +66,7 @@ class Batch:
     inferer: Inferer | None = None
     collated: Any = None
     split_item: Callable[[Any], tuple[Any, Any]] = dataset_items.split_item
+    mask: Tensor | None = None
 
     def __len__(self) -> int:
         return len(self.labels)
@@ -98,7 +103,7 @@ class Batch:
         if self.collated is None:
             return [self.inputs, unwrap_labels(self.labels)]
         given, given_labels = self.split_item(self.collated)
-        new = {id(given): self.inputs, id(given_labels): unwrap_labels(self.labels)}
+        new = {id(given): self.inputs, id(given_labels): self.get_own_labels()}
         if isinstance(given, dict):
             new |= {id(value): self.inputs[name] for name, value in given.items()}
         elif isinstance(given, tuple):
@@ -113,15 +118,33 @@ class Batch:
     def feed(self, module: nn.Module, feeds_labels: bool) -> Any:
         """Return the module's output for these inputs, on the device of the labels. Its last layer may be elsewhere."""
         labels = self.labels if isinstance(self.labels, Tensor) else list_tensors(self.labels.value)[0]
-        return _move_outputs(self._call(module, feeds_labels), labels.device)
+        outputs = _move_outputs(self._call(module, feeds_labels), labels.device)
+        if (mask := self.mask) is None:
+            return outputs
+        return map_tensors(outputs, lambda each: each[mask] if each.shape[:1] == mask.shape else each)
+
+    def get_own_labels(self) -> Any:
+        """Return the labels for the user's own code, which gets those of all nodes of a graph."""
+        if self.mask is None:
+            return unwrap_labels(self.labels)
+        _warn_of_masks()
+        return self.split_item(self.inputs if self.collated is None else self.collated)[1].to(self.labels)
 
     def _call(self, module: nn.Module, feeds_labels: bool) -> Any:
-        more = {"labels": unwrap_labels(self.labels)} if feeds_labels else {}
+        more = {"labels": self.get_own_labels()} if feeds_labels else {}
         if self.inferer is not None:
             return self.inferer(self.inputs, module, **more)
         if type(self.inputs) not in (dict, list, tuple) or _takes_container(module, self.inputs):
             return module(self.inputs, **more)
         return module(**self.inputs, **more) if isinstance(self.inputs, dict) else module(*self.inputs, **more)
+
+
+@cache
+def _warn_of_masks() -> None:
+    logger.warning(
+        "The task's own loop or loss gets the labels of all nodes of a graph; check that it applies train_mask, or it "
+        "trains on the test nodes."
+    )
 
 
 def _move_outputs(outputs: Any, device: torch.device) -> Any:
@@ -185,7 +208,7 @@ class Batches:
 
     def __iter__(self) -> Iterator[tuple[Inputs, Any]]:
         for part in self.select():
-            yield part.inputs, unwrap_labels(part.labels)
+            yield part.inputs, part.get_own_labels()
 
     def select(self) -> Iterator[Batch]:
         """Yield the same batches as objects."""

@@ -34,6 +34,7 @@ from flobc.privacy.default_generators import (
 from flobc.privacy.secret_seed import get_public_seed
 from flobc.task_api.dataset_items import describe_item, read_item
 from flobc.task_api.dataset_seeds import seed_own_generators
+from flobc.task_api.graph_masks import MASKS, find_mask
 from flobc.task_api.task import DatasetExamples
 
 _Request = tuple[list[int], int | None]
@@ -118,8 +119,13 @@ class DatasetBatches:
                 (indices, None if is_fixed else derive_child_seed(self.seed or 0, f"batch {next(self._steps)}"))
             )
         generator = build_generator(self.seed or 0)
+        is_empty = bool(requests)
         for batch in self._load(requests):
-            yield batch if self.window is None else _cut_window(batch, self.window, generator)
+            if batch.mask is None or len(batch):  # the mean loss of no nodes is NaN
+                is_empty = False
+                yield batch if self.window is None else _cut_window(batch, self.window, generator)
+        if is_empty:
+            raise DataError(f"No node of {self.examples!r} is in a {MASKS[self.examples.part]}; give each graph one.")
 
     def _load(self, requests: Sequence[_Request]) -> Iterator[Batch]:
         # All parts of one dataset share their ``split_item``, and unlike the dataset it can always be hashed.
@@ -154,13 +160,17 @@ class DatasetBatches:
         inputs, labels = map_tensors(self.examples.split_item(collated), lambda tensor: tensor.as_subclass(Tensor))
         if isinstance(inputs, Tensor) and self.shape is not None:
             inputs = inputs.reshape(len(inputs), *self.shape)
+        mask = None
+        if (nodes := find_mask(inputs, labels, self.examples.part)) is not None:
+            labels = labels[torch.from_numpy(nodes)]
+            mask = torch.from_numpy(nodes).to(self.device)
         moved = map_tensors(inputs, self._move)
-        return Batch(moved, self._convert_labels(labels, indices), None, collated, self.examples.split_item)
+        return Batch(moved, self._convert_labels(labels, indices), None, collated, self.examples.split_item, mask)
 
     def _convert_labels(self, labels: Any, indices: Sequence[int]) -> Labels:
         if isinstance(labels, Tensor):
             numbers = labels.float() if labels.is_floating_point() else labels.long()
-            if self.validate is not None:
+            if self.validate is not None and numbers.numel():
                 _validate_naming(self.validate, numbers, self.examples, indices)
             return numbers.to(self.device)
         if not list_tensors(labels):

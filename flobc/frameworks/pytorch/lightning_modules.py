@@ -62,7 +62,8 @@ def apply_batch_hooks(module: Any, batch: Batch) -> Batch:
     inputs, labels = batch.split_item(module.on_after_batch_transfer(whole, 0))
     if isinstance(batch.labels, NestedLabels) and not isinstance(labels, Tensor):
         labels = replace(batch.labels, value=labels)
-    return Batch(inputs, labels, batch.inferer)
+    labels = labels if batch.mask is None else labels[batch.mask]
+    return Batch(inputs, labels, batch.inferer, split_item=batch.split_item, mask=batch.mask)
 
 
 @cache

@@ -41,8 +41,10 @@ from flobc.studies.records import Proposal
 from flobc.task_api.calls import keeps_state
 from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.split_overlap import describe_overlap
 from flobc.task_api.task import Splits, Task, Vector
 from flobc.task_api.train_settings import decode_train_settings
+from flobc.task_api.validation_budget import describe_sample, get_sample_size
 from flobc.tasks.task_code import get_agreed_task
 from flobc.text.formatting import show_size
 from flobc.user_code.importing import list_unmet
@@ -171,6 +173,9 @@ class Job:
         with self._examining("packages"):
             task = self.task
         splits = self._splits
+        if self.plan.trains and not has_capability(task, PartitionedTask):
+            for sentence in describe_overlap(splits):
+                self._warn("data", sentence)
         with self._examining("training"):
             validate_same_model(task, self._genesis)
             source = find_source(self.find_data(TRAIN), self._proposal.seed)
@@ -209,7 +214,12 @@ class Job:
         splits = self._load(task, part)
         if has_capability(task, PartitionedTask):
             return task.evaluate(first, splits.validation).examples
-        return _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
+        patients = _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
+        size = get_sample_size(self._genesis)
+        if size is None or size >= len(splits.validation):
+            return patients
+        self._findings.append(Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(size)}."))
+        return min(patients, size)  # its losses are public, and hide a patient only among these
 
     def _open_task(self, part: str) -> Task:
         _choose_device()

@@ -11,7 +11,6 @@ from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinish
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import (
     MAX_BLOCK_BYTES,
-    MAX_TENSOR_BYTES,
     FileModels,
     FilePayloads,
     decode_model,
@@ -19,7 +18,7 @@ from flobc.adapters.filesystem.stores import (
 )
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.node.topic_threads import find_last_headers
-from flobc.ports.stores import ModelStore, Payload
+from flobc.ports.stores import MAX_MODEL_BYTES, ModelStore, Payload
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Header
 from flobc.protocol.encoding import decode, encode
@@ -99,7 +98,7 @@ class SavedModelFiles:
     def load(self) -> tuple[Header, Vector] | None:
         """Return the header and the model, or None. **Raises** DataError, OSError."""
         header = read_regular(self._header, MAX_BLOCK_BYTES)
-        model = read_regular(self._model, MAX_TENSOR_BYTES)
+        model = read_regular(self._model, MAX_MODEL_BYTES)
         if header is None or model is None:
             return None
         try:
