@@ -60,11 +60,7 @@ def write_task(folder: Path, public: Rows, rows: Rows) -> str:
         measure([*FLOBC, "data", "describe", described, "--label=section", "--text=text", "--out", schema, "--json"])
     table = folder / f"packages-{len(rows)}.csv"
     write_table(table, [COLUMNS, *rows])
-    return str(
-        TaskUri(
-            str(table), label="section", schema=str(schema), model=TEXT_MODEL, validation_examples=VALIDATION_EXAMPLES
-        )
-    )
+    return str(TaskUri(str(table), label="section", schema=str(schema), model=TEXT_MODEL))
 
 
 def measure(command: Sequence[str | Path]) -> dict[str, Any]:
@@ -81,6 +77,7 @@ def measure(command: Sequence[str | Path]) -> dict[str, Any]:
 def run_chain(task: str, trainers: int, rounds: int, options: Sequence[str] = ()) -> dict[str, Any]:
     with tempfile.TemporaryDirectory() as folder:
         members = [f"--trainers={trainers}", "--validators=1", f"--rounds={rounds}", "--workers=1"]
+        members.append(f"--validation-examples={VALIDATION_EXAMPLES}")
         command = [*FLOBC, "run", "--task", task, "--dp-epsilon", EPSILON, *members, *options]
         return measure([*command, "--dir", f"{folder}/run", "--json"])
 

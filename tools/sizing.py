@@ -14,6 +14,7 @@ from flobc.chain.model_history import choose_interval
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.optimizer_state import MOMENTS
+from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.preparation.resolve import COMPRESS_FROM, choose_codec
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_quorum
@@ -296,6 +297,61 @@ def build_table(chains: Sequence[Deployment]) -> list[str]:
     return [lines[0], "|---" * (len(chains) + 1) + "|", *lines[1:]]
 
 
+LARGE = """
+## Large models
+
+A chain trains at most **{limit:,} weights**, which are {limit_gib} GiB in float32. A larger model is refused before its
+chain is made. Frozen weights do not count, so use an adapter such as LoRA.
+
+All figures in this table are **estimates** from the formulas above, for four sites. We have run no model of these sizes,
+and no GPU. Activations come on top.
+
+| model | trained weights | trainer's memory | validator's memory | ledger's memory | GPU of each trainer and validator |
+|---|---|---|---|---|---|
+{rows}
+
+The GPU holds 2 bytes for a frozen weight in bfloat16, and 16 for a trained one with its gradient and Adam's moments.
+Without a GPU, add the frozen weights to the memory. A base of 4 bits needs about a third of their bytes. Many models
+that are called "1B" have 1.1 to 1.3 billion weights, and so are above the limit unless a part is frozen.
+
+## A validator's work
+
+From 8.4 million weights on, frozen ones included, a validator uses only a sample of its examples, and a run says so. In
+each round, it evaluates one model on a fixed sample, and trains it for one pass over a new sample.
+
+| trainers train for | the sample has |
+|---|---|
+| `--steps` | an eighth of a trainer's examples in a round, but at least 24 |
+| `--epochs`, or with differential privacy | 64 examples |
+
+One example of each missing class is added, up to twice this size. A sample cannot show small harm, or harm to a small
+group. The loss and the metric in a block, which `--patience` and the best model follow, come from it too. If this
+matters, as it does between organisations, raise `--validation-examples` when you create the chain, or set
+`TrainSettings(validation_examples=...)`. It also gives a small but slow model a sample. A site whose `min_patients` is
+above the sample's size does not validate.
+
+[A script](../train/scripts.md#what-to-know) takes fewer steps instead. A Flower app runs as it is written.
+"""
+LARGE_MODELS = (
+    ("1 billion, all weights", 0, 10**9),
+    ("1 billion, LoRA of rank 8", 10**9, 6_000_000),
+    ("8 billion, all weights", 0, 8 * 10**9),
+    ("8 billion, LoRA of rank 8", 8 * 10**9, 21_000_000),
+)
+"""Each with its frozen and its trained weights."""
+
+
+def build_large_models() -> str:
+    """Return the sections on large models."""
+    rows = []
+    for name, frozen, trained in LARGE_MODELS:
+        chain = Deployment(trained, 4, 4, 1)
+        sizes = [each(chain) for each in (compute_trainer_memory, compute_validator_memory, compute_ledger_memory)]
+        cells = " | ".join(map(show_bytes, [*sizes, 2 * frozen + 16 * trained]))
+        rows.append(f"| {name} | {trained:,}{': **refused**' * (4 * trained > MAX_MODEL_BYTES)} | {cells} |")
+    return LARGE.format(limit=MAX_MODEL_BYTES // 4, limit_gib=MAX_MODEL_BYTES // GIB, rows="\n".join(rows))
+
+
 PROOF = """
 ## Ten thousand blocks
 
@@ -320,4 +376,5 @@ def build_page() -> str:
     parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes)
     formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]
     description = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]
-    return HEAD + "\n".join(build_table(EXAMPLES)) + "\n" + text + "\n".join(description) + "\n" + PROOF
+    end = build_large_models() + PROOF
+    return HEAD + "\n".join(build_table(EXAMPLES)) + "\n" + text + "\n".join(description) + "\n" + end

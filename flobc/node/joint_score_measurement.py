@@ -15,18 +15,17 @@ from __future__ import annotations
 
 import logging
 import math
-import tempfile
-import threading
-import weakref
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
+from flobc.node.mapped_vectors import release
 from flobc.node.round_results import get_inputs
 from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Backstop
@@ -42,44 +41,8 @@ from flobc.task_api.validation_budget import get_sample_size, sample_evenly
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
-_KEPT_BYTES = 1 << 25
-"""A larger direction is kept in a file, and the validators of one process take turns to compute it."""
-_PIECE = 1 << 18
-"""So many numbers of such a file are read at a time."""
-_large_pass = threading.Lock()
 
 logger = logging.getLogger(__name__)
-
-
-class _DirectionFile:
-    """A direction in a temporary file, which exists as long as this object. **Raises** OSError."""
-
-    def __init__(self, direction: Vector) -> None:
-        self._file = tempfile.TemporaryFile(prefix="flobc-", buffering=0)  # noqa: SIM115 - closed with this object
-        weakref.finalize(self, self._file.close)
-        direction.tofile(self._file)
-
-    def add_to(self, total: Vector) -> None:
-        self._file.seek(0)
-        for start in range(0, len(total), _PIECE):
-            total[start : start + _PIECE] += np.fromfile(self._file, np.float32, _PIECE)
-
-
-_Direction = Vector | _DirectionFile
-
-
-def _add_up(directions: Sequence[_Direction], size: int) -> Vector:
-    total = np.zeros(size, np.float32)
-    for direction in directions:
-        if isinstance(direction, _DirectionFile):
-            direction.add_to(total)
-        else:
-            total += direction
-    return total
-
-
-def _needs_files(engine: LearningEngine) -> bool:
-    return 4 * engine.coding.layout.trained > _KEPT_BYTES
 
 
 class References:
@@ -94,24 +57,17 @@ class References:
         self._evaluated = evaluated
         self._budget = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
         self._needs_all_steps = False
-        self._known: ByteBoundedMemo[_Direction] = ByteBoundedMemo(2, lambda _: 1)
+        self._known: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
-    def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> _Direction:
+    def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
         """Return the direction in which training moves the model of a block: of length 1, or zeros if there is none.
 
         ``training`` has the settings in force. **Shapes**: ``model`` (D,); the result has only the trained parameters.
         """
         key = digest + height.to_bytes(8)
-
-        def compute() -> _Direction:
-            direction = self._train(model, height, training, derive_seed(0, "reference", key.hex()))
-            if _needs_files(self._engine):
-                with suppress(OSError):  # without room for the file, memory serves as well
-                    return _DirectionFile(direction.astype(np.float32, copy=False))
-            return direction
-
-        return self._known.get(key + training.encode(), compute)
+        train = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
+        return self._known.get(key + training.encode(), lambda: self._engine.hold(train()))
 
     def get_constant_loss(self, parent: Vector, parent_loss: float) -> float:
         """Return the loss of a constant answer. It is measured once (JOINT-3).
@@ -229,16 +185,6 @@ def assess(
 
     **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
     """
-    with _large_pass if _needs_files(engine) else nullcontext():
-        return _measure(engine, duty, references, evaluate)
-
-
-def _measure(
-    engine: LearningEngine,
-    duty: Assess,
-    references: References,
-    evaluate: Callable[[bytes, Vector], tuple[Evaluation, float]],
-) -> Measurement:
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
     restart = scoring.current.backstop is not Backstop.NONE
@@ -252,8 +198,10 @@ def _measure(
     # they can reverse the first step of a network, and training then continues in their direction.
     before = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
     after = references.get_direction(built.result.model, built.model, scoring.height, duty.training)
+    reference = before + after
+    release(before)
+    release(after)
     last_step = _get_last_step(engine, duty)
-    reference = _add_up([before, after], engine.coding.layout.trained)  # last, when the least memory is in use
     pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
     headers = [header for item, header in pairs if item.is_scored]
     with np.errstate(all="ignore"):

@@ -14,6 +14,8 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Generic, TypeAlias, TypeVar
 
@@ -22,6 +24,7 @@ import numpy as np
 from flobc.errors import NotFoundError
 from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEngine
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.round_results import WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.numerics.flat_vectors import NORM_BITS, Entries
@@ -157,6 +160,8 @@ class LearningEngine:
 
     ``load_payload`` returns the payload of an update, or None if it is not available. ``reader`` decrypts payloads;
     by default, only open payloads can be read. ``steps`` receives the step of each round, if other nodes need it.
+    An engine that ``saves_memory`` keeps waiting vectors in temporary files, and is ``assessing`` for one validator at
+    a time.
     """
 
     def __init__(
@@ -168,7 +173,11 @@ class LearningEngine:
         cache_bytes: int = CACHE_BYTES,
         reader: PayloadReader | None = None,
         steps: StepStore | None = None,
+        *,
+        saves_memory: bool = False,
     ) -> None:
+        self._saves_memory = saves_memory
+        self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
         self._steps = steps
         self.task = task
         self.genesis = genesis
@@ -196,6 +205,10 @@ class LearningEngine:
         )
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], minimum=0)
         self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
+
+    def hold(self, vector: Vector) -> Vector:
+        """Return a vector in the form in which it waits for a later use. ``release`` it after each use."""
+        return move_to_file(vector.astype(np.float32, copy=False)) if self._saves_memory else vector
 
     def get_model(self, digest: bytes) -> Vector:
         """Return a certified model. **Raises** NotFoundError if it is not stored. **Shapes**: (D,)."""
@@ -318,6 +331,7 @@ class LearningEngine:
             self._steps.put(result.model_step, aggregated.step)
         for digest, vector in aggregated.vectors.items():
             self._models.put(digest, vector)
+            release(vector)
         self._certified.put(result.model, aggregated.model)
         self._optimizer_state.drop(lambda _: True)
         for digest in result.optimizer.vectors:
@@ -345,7 +359,9 @@ class LearningEngine:
             state = get_optimizer_state(params, parent, restart=restart)
             sources = Sources(self._read_update, self._load_optimizer_vector)
             with spread():
-                return self._updates.aggregate(params, inputs, model, state, sources)
+                built = self._updates.aggregate(params, inputs, model, state, sources)
+            waiting = {name: self.hold(each) for name, each in built.vectors.items() if name != built.result.model}
+            return replace(built, vectors=built.vectors | waiting)
 
         return self._built.get(key, compute)
 

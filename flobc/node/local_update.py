@@ -69,7 +69,7 @@ class Training:
     - ``start``: vector from which the training starts; None means the certified model.
     - ``encodes``: whether to encode the result as an update.
     - ``load_residual``: returns what the codec left out of the previous update, or None. The update includes it. It is
-      loaded after the training, when the training's memory is free.
+      loaded after the training, when the training's memory is free. It is overwritten unless it is read-only.
     - ``ahead``: whether to compute the update's candidate too, because validators in the same process will need it.
     - ``continues``: whether the next training may start from the trained vector.
     - ``seed``: the public seed, for the order of batches.
@@ -216,7 +216,7 @@ def make_update(
 ) -> EncodedUpdate:
     """Encode ``vector`` minus ``subtracted`` as an update of ``base``.
 
-    If ``candidate`` is given, write the model that validators score to it.
+    If ``candidate`` is given, write the model that validators score to it. A writeable ``residual`` is overwritten.
 
     **Raises** PayloadFault if the numbers cannot be encoded.
     """
@@ -230,6 +230,7 @@ def make_update(
         coding.chunk_size,
         base=subtracted,
         residual=residual,
+        overwrite_residual=True,
         digest=chunk_digest if coding.is_open else None,
         base_model=base_model,
     )

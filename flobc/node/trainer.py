@@ -359,6 +359,7 @@ class TrainerNode:
     def _store_residual(self, header: UpdateHeader, residual: Vector | None) -> None:
         if self._residuals is None or residual is None:
             return
+        residual.flags.writeable = False  # a store may return this array, and several updates may start with it
         try:
             self._residuals.put(header.update_id, residual)
         except OSError as error:

@@ -113,7 +113,8 @@ class LocalScorer:
 
     def assess(self, duty: Assess) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3)."""
-        return assess(self._engine, duty, self._references, self._evaluate_model)
+        with self._engine.assessing:
+            return assess(self._engine, duty, self._references, self._evaluate_model)
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""

@@ -31,6 +31,7 @@ from flobc.host.process_memory import limit_kept_memory
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
@@ -49,7 +50,7 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state, exce
 from flobc.protocol.messages import Join, Presence, UpdateHeader, compute_update_id
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.simulation.attacker_knowledge import HonestUpdateOracle
-from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
+from flobc.simulation.memory_budget import HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
 from flobc.simulation.result_tables import ResultCollector, explain_stop
 from flobc.simulation.scenario import Scenario
 from flobc.simulation.steering import build_approval, build_training_plan, describe_steering, get_training
@@ -129,6 +130,7 @@ class SimulationEngine:
             stores.payloads.get,
             cache_bytes=HELD_BYTES if self._holds_updates else 0,
             reader=PayloadReader(genesis, prepared.validators),
+            saves_memory=4 * genesis.model.size > LARGE_BYTES,
         )
         self._retention = Retention(
             self._engine, None if stores.keeps_payloads else stores.payloads, genesis.initial_model

@@ -5,23 +5,22 @@ from __future__ import annotations
 import dataclasses
 import functools
 import logging
-import mmap
 import shutil
 import tempfile
 import weakref
 from pathlib import Path
-
-import numpy as np
 
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.run_directory import Stores, open_residual_files
 from flobc.host.process_memory import measure_free_bytes
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.task import Vector
 
 HELD_BYTES = 1 << 28
 """The updates of a round stay in memory if they need at most this much."""
+
+LARGE_BYTES = 1 << 25
+"""With a larger model, memory counts more than time: validators take turns, and keep what waits in files."""
 
 AHEAD_BYTES = 1 << 20
 """Candidates of at least this size are evaluated at once, so that the next training can reuse their memory."""
@@ -65,20 +64,6 @@ def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags
     is_awaited = is_virtual and genesis.params.sync.scheme == "bsp"
     is_possible = genesis.params.scoring.mode == "alone" and not lags
     return is_possible and (in_processes or (is_awaited and 4 * genesis.model.size >= AHEAD_BYTES))
-
-
-def move_to_file(vector: Vector) -> Vector:
-    """Return a read-only copy of a vector in a temporary file, which exists as long as the copy."""
-    with tempfile.TemporaryFile(prefix="flobc-") as file:
-        file.write(vector.data)
-        file.flush()
-        return np.memmap(file, np.float32, "r")
-
-
-def release(vector: Vector) -> None:
-    """Free the memory in which a vector of ``move_to_file`` was read. It can be read again."""
-    if isinstance(vector.base, mmap.mmap):
-        vector.base.madvise(mmap.MADV_DONTNEED)
 
 
 def move_to_disk(stores: Stores) -> Stores:

@@ -40,6 +40,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.device import set_device
+from flobc.node.mapped_vectors import move_to_file
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
 from flobc.preparation.resolve import describe_settings, end_at, fit_rate
@@ -52,7 +53,7 @@ from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.params import get_sizes, set_sizes
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
+from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_fingerprint import record_fingerprint, validate_same_task
 from flobc.simulation.task_workers import TaskInProcesses

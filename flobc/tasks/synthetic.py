@@ -111,7 +111,7 @@ class TrivialTask:
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return that no training setting has an effect, except that ``optimizer`` decides the default codec."""
-        names = (item.name for item in fields(TrainSettings) if item.name != "optimizer")
+        names = (item.name for item in fields(TrainSettings) if item.name not in ("optimizer", "validation_examples"))
         return Suggestions(unread=dict.fromkeys(names, "it only pretends to train"))
 
     def model_info(self) -> ModelInfo:

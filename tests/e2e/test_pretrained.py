@@ -135,15 +135,12 @@ def test_a_party_with_only_the_schema_describes_the_same_model():
         get_task("data:topics.csv?schema=s.json").model_info()
 
 
-def test_validators_score_on_a_sample_and_the_test_uses_all_examples():
+def test_an_evaluation_uses_all_examples():
     write_topics(Path("topics.csv"))
     write_bert(Path("bert"))
-    for option, expected in (("&validation_examples=30", 30), ("&validation_examples=500", 180), ("", 64)):
-        task = get_task(f"data:topics.csv?label=topic&model=./bert{option}")
-        examples = task.load(DataSource()).train
-        vector = task.initial_vector(0)
-        assert len(task.sample_validation(examples)) == expected
-        assert any("scores on a sample" in note for note in task.notes) == (expected == 30)  # of 60
+    task = get_task("data:topics.csv?label=topic&model=./bert")
+    examples = task.load(DataSource()).train
+    vector = task.initial_vector(0)
     singles = [task.evaluate(vector, examples[row : row + 1]).loss for row in range(len(examples))]
     assert task.evaluate(vector, examples).loss == pytest.approx(np.mean(singles), rel=1e-5)
 
@@ -182,8 +179,6 @@ def test_long_texts_are_cut_and_counted():
         ("topics.csv?label=topic&model=./bert&drop=message", "no column of free text"),
         ("topics.csv?label=topic&text=message", "--text needs a pretrained model"),
         ("topics.csv?label=topic&model=./bert&tune=head", "must be lora or all"),
-        ("topics.csv?label=topic&validation_examples=8", "--validation-examples needs a pretrained model"),
-        ("topics.csv?label=topic&model=./bert&validation_examples=1", "at least 2"),
         ("topics.csv?label=topic&size=32", "is a table, so it has no images"),
         ("images?model=./bert&size=32", "sets the size of its images itself"),
         ("two.csv?model=./bert", "several columns of free text .* --text: title, body"),

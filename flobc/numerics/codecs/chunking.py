@@ -83,13 +83,15 @@ def encode_update(
     *,
     base: Float32s | None = None,
     residual: Float32s | None = None,
+    overwrite_residual: bool = False,
     digest: Callable[[bytes], bytes] | None = None,
     base_model: BaseModel | None = None,
 ) -> EncodedUpdate:
     """Encode the update ``vector`` - ``base`` + ``residual`` (float32[D] each).
 
     - ``residual``: what the codec left out of the previous update. A codec with error feedback always returns a new
-      one; other codecs return one only if ``residual`` is given.
+      one; other codecs return one only if ``residual`` is given. With ``overwrite_residual``, it takes the memory of
+      the old one, unless that is read-only.
     - ``digest``: a function that hashes the chunks. Chunks are hashed in parallel.
     - ``base_model``: the model for the result's ``candidate``, which may overwrite ``vector``.
 
@@ -97,7 +99,10 @@ def encode_update(
     """
     rest = NOTHING
     if residual is not None:
-        rest = checked(residual, np.float32, layout.size, "residual").copy()
+        old = checked(residual, np.float32, layout.size, "residual")
+        rest = (
+            residual if overwrite_residual and residual.flags.writeable and residual.flags.c_contiguous else old.copy()
+        )
     elif codec.error_feedback:
         rest = np.zeros(layout.size, np.float32)
     wanted = EncoderInput(

@@ -103,6 +103,6 @@ def test_a_run_names_sites_and_says_what_scores_cannot_do():
     prepared = prepare_chain(settings, task, shards=shards)
     trainer = prepared.trainers[shards.trainers.groups.index(["site-1"])]
     assert prepared.genesis.params.scoring.known_to_differ == (trainer.public_key,)
-    assert "scores protect nobody" in list_data_notes(settings, task, shards)[-1]
+    assert "scores protect nobody" in list_data_notes(settings, task, shards, prepared.genesis)[-1]
     with pytest.raises(UsageError, match="choose from site-0, site-1"):
         prepare_chain(replace(settings, known_to_differ="1"), task, shards=shards)

@@ -7,8 +7,9 @@ import torch
 from flobc import Examples
 from flobc.frameworks.pytorch.batches import Batch
 from flobc.preparation.resolve import resolve
+from flobc.task_api.validation_budget import sample_evenly
 from flobc.tasks import get_task
-from flobc.tasks.pretrained import TEXTS, arrange_batches, sample_evenly
+from flobc.tasks.pretrained import TEXTS, arrange_batches
 from tests.support.settings import resolve_keywords
 
 
