@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from flobc.frameworks.pytorch.personalized_task import PersonalizedTask
     from flobc.frameworks.pytorch.running_statistics import freeze_statistics
     from flobc.frameworks.pytorch.task import TorchTask
+    from flobc.frameworks.script.federate import federate
     from flobc.privacy.secret_seed import get_public_seed
     from flobc.protocol.chain_metric import ChainMetric
     from flobc.protocol.sync_schemes import RoundView
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
         Outcomes,
         PartitionedTask,
         PredictingTask,
+        ProcessTask,
         RoundTestingTask,
         SamplingTask,
         SegmentingTask,
@@ -107,6 +109,7 @@ __all__ = [
     "PartitionedTask",
     "PersonalizedTask",
     "PredictingTask",
+    "ProcessTask",
     "RoundTestingTask",
     "RoundView",
     "RuleCheck",
@@ -137,6 +140,7 @@ __all__ = [
     "__version__",
     "check_rule",
     "collect_examples",
+    "federate",
     "freeze_statistics",
     "get_public_seed",
     "get_task",

@@ -13,6 +13,10 @@ slots: 1
 datasets: {}
 # From site.yaml: environment variables for the nodes of studies.
 environment: {}
+# From site.yaml: the `device` of each study's trainer, and the `launcher` that starts its script.
+trainer: {}
+# From site.yaml: the same for its validator.
+validator: {}
 # From site.yaml: further servers to which studies may connect.
 hosts: []
 

@@ -43,6 +43,11 @@ EXAMPLES = {
         "flobc experiment pretrained_resnet.yaml",
     ),
     "minilm-lora": Example("a task for Kubernetes, with three parties", ("minilm-lora",), "flobc docs task-image"),
+    "script": Example(
+        "a training script, also for torchrun",
+        ("script",),
+        "flobc run 'script:train.py --site {index} --sites {count}'",
+    ),
     "flower": Example("a Flower app", ("flower",), "flobc run flower:digits-app"),
     "first-notebook": Example("the first steps from Python", ("notebook.ipynb",), "jupyter lab notebook.ipynb"),
     "scenarios": Example("slow networks, faults and attackers", ("scenarios",), "flobc simulate stragglers.yaml"),

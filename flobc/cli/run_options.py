@@ -191,7 +191,7 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
 
 def find_data(what: str) -> Path | None:
     """Return the path if ``what`` is a file or folder of data, or None if it names a task."""
-    is_task = what.partition(":")[0] in (*shipped_names(), "flower", "data")
+    is_task = what.partition(":")[0] in (*shipped_names(), "flower", "script", "data")
     if is_task or what.endswith(".py") or ".py:" in what:
         return None
     data = expand_path(what)

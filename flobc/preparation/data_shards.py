@@ -203,6 +203,8 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
     """
     if has_capability(task, PartitionedTask):
         partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
+        if assignment.validator_partition == "shared":  # the data is one party's own, so it is a single partition
+            partitions = dataclasses.replace(assignment, shards=1, validator_partition="iid")
         return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
     schemes = assignment.partition, assignment.validator_partition

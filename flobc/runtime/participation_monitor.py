@@ -57,6 +57,13 @@ class HealthIssues:
             logger.info("%s takes part again", node)
             self._keep()
 
+    def update(self, node: str, cause: str | None) -> None:
+        """Report a cause, or with None that the node takes part."""
+        if cause is None:
+            self.clear(node)
+        else:
+            self.report(node, cause)
+
     def is_reported(self, node: str) -> bool:
         """Return whether a cause is reported for a node."""
         return node in self._causes

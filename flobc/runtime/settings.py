@@ -91,6 +91,9 @@ class LearnerSettings(ServiceSettings):
     device: Literal["auto", "cpu", "cuda"] = Field(
         default="cpu", description="device for training and scoring; auto uses a GPU if there is one"
     )
+    launcher: str = Field(
+        default="", description="command that starts a script, such as torchrun --standalone --nproc-per-node 4"
+    )
     rounds: int = Field(default=0, description="stop training and voting at the block of this height; 0: never", ge=0)
     keep_updates: bool = Field(
         default=False, description="let Kafka keep settled updates, so that old models can be recomputed"

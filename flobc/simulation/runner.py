@@ -56,6 +56,7 @@ from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_fingerprint import record_fingerprint, validate_same_task
 from flobc.simulation.task_workers import TaskInProcesses
+from flobc.task_api.calls import closing_task
 from flobc.task_api.capabilities import SerialTask, has_capability
 from flobc.task_api.task import DatasetExamples, Task
 from flobc.task_api.triggers import build_probes
@@ -147,6 +148,7 @@ def run_chain(
     is_serial = _needs_processes(task, shards)
     sites = list_sites(prepared, shards)
     with (
+        closing_task(task),
         open_stores(root, settings, prepared, sites=sites) as stores,
         tracking(trackers, prepared) as results,
         open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,

@@ -24,7 +24,7 @@ from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.report.machine_info import describe_machine
 from flobc.task_api.calls import measure
-from flobc.task_api.capabilities import ExplainedTask, has_capability
+from flobc.task_api.capabilities import ExplainedTask, ProcessTask, has_capability
 from flobc.task_api.train_settings import decode_train_settings
 
 logger = logging.getLogger(__name__)
@@ -38,6 +38,8 @@ Fingerprint = dict[str, float]
 
 def record_fingerprint(root: Path, prepared: PreparedChain, shards: Shards) -> None:
     """Store the fingerprint in a run without blocks. A task with an encoding has digests of its data instead."""
+    if has_capability(prepared.task, ProcessTask):  # a trial would use up steps of its first trainer
+        return
     if not load_height(root) and not has_capability(prepared.task, ExplainedTask):
         stored = {"machine": _describe_machine(prepared), "fingerprint": _compute(prepared, shards)}
         write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
@@ -45,6 +46,7 @@ class JobPlan(BaseModel):
         is_external: Whether it measures on all rows, and not on the test rows.
         has_validation: Whether the data set has separate data for a validator.
         environment: Variables for the study's code.
+        variables: Further ones for the trainer and for the validator, by role.
     """
 
     trains: bool
@@ -52,6 +54,13 @@ class JobPlan(BaseModel):
     min_patients: int
     has_validation: bool
     environment: dict[str, str]
+    variables: dict[str, dict[str, str]] = {}
+
+    def choose_hardware(self, role: str) -> dict[str, str]:
+        """Return the variables with the device and the launcher of a role."""
+        defaults = {"FLOBC_DEVICE": "cpu", "FLOBC_LAUNCHER": ""}
+        chosen = defaults | dict(os.environ) | self.environment | self.variables.get(role, {})
+        return {name: chosen[name] for name in defaults}
 
 
 class JobFolder:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import shlex
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import chdir, contextmanager, nullcontext
@@ -26,7 +27,7 @@ from flobc.studies.federation import Card, FederationVersion
 from flobc.studies.policy import FEWEST_VALIDATORS
 from flobc.studies.proposals import SCHEMA, find_options, name_fold
 from flobc.studies.records import Proposal
-from flobc.tasks.registry import split_flower_name
+from flobc.tasks.registry import SCRIPT, split_flower_name, split_script_name
 from flobc.tasks.task_code import find_task_code
 from flobc.text.did_you_mean import suggest
 
@@ -214,6 +215,9 @@ def _enter_code(task: str) -> tuple[str, Path]:
     if code is None:
         return task, Path.cwd()
     kind, colon, rest = task.partition(":")
+    if kind == SCRIPT:
+        file, arguments = split_script_name(rest)
+        return f"{SCRIPT}:{shlex.join([Path(file).name, *arguments])}", code.folder
     if kind == "flower":
         return f"flower:. {split_flower_name(rest)[1]}".rstrip(), code.folder
     return f"{Path(kind).name}{colon}{rest}", code.folder

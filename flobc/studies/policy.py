@@ -101,6 +101,17 @@ class DatasetPolicy(FileModel):
         return self.validation or (self.path if self.epsilon is None else None)
 
 
+class NodePolicy(FileModel):
+    """Where a site's trainer or validator computes: its ``device``, and the ``launcher`` that starts a script."""
+
+    device: Annotated[str | None, parsed(text("a device"))] = None
+    launcher: Annotated[str | None, parsed(text("a command"))] = None
+
+    def list_variables(self) -> dict[str, str]:
+        """Return the settings of the node's service."""
+        return {f"FLOBC_{name.upper()}": value for name, value in self if value}
+
+
 class SitePolicy(FileModel):
     """What a site's operator decides.
 
@@ -108,6 +119,8 @@ class SitePolicy(FileModel):
         slots: How many studies run at once.
         datasets: The data sets by name.
         environment: Variables for the nodes of every study, which inherit almost none from the site.
+        trainer: The device and launcher of every study's trainer, and of its checks and exports.
+        validator: Those of its validator.
         readable: Further paths that every study may read, such as a cache of pretrained models.
         hosts: Further servers to which every study and job may connect, such as a hub of models.
         sandbox: With ``none``, a machine runs approved code with all rights of the site.
@@ -116,6 +129,8 @@ class SitePolicy(FileModel):
     slots: Annotated[int, parsed(whole(1, 1000))] = 1
     datasets: dict[str, DatasetPolicy] = Field(default_factory=dict)
     environment: dict[str, Annotated[str, parsed(text("a value"))]] = Field(default_factory=dict)
+    trainer: NodePolicy = NodePolicy()
+    validator: NodePolicy = NodePolicy()
     readable: tuple[Annotated[str, parsed(text("a path"))], ...] = ()
     hosts: tuple[Annotated[str, parsed(ALLOWED_HOST)], ...] = ()
     sandbox: Annotated[Literal["bubblewrap", "none"], parsed(choice("bubblewrap", "none"))] = "bubblewrap"

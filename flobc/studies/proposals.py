@@ -17,7 +17,7 @@ from flobc.studies.documents import require, validate_names, validate_text
 from flobc.studies.federation import FederationFile, FederationVersion
 from flobc.studies.records import BoardRecord, Proposal, decode_body, verify_record
 from flobc.task_api.train_settings import BUDGET_NAME, decode_train_settings
-from flobc.tasks.registry import shipped_names, split_flower_name
+from flobc.tasks.registry import SCRIPT, shipped_names, split_flower_name, split_script_name
 from flobc.tasks.task_code import PROJECT
 from flobc.user_code.importing import compute_listing_digest
 from flobc.user_code.plugins import list_plugin_rules
@@ -209,6 +209,8 @@ def _list_entries(kind: str, rest: str) -> set[str]:
     """Return the files of the study's folder at which a task of this name can begin."""
     if kind == "flower":
         return {PROJECT} if split_flower_name(rest)[0] == "." else set()
+    if kind == SCRIPT:
+        kind = split_script_name(rest)[0]
     if "/" in kind:
         return set()
     path = kind.replace(".", "/")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TypeGuard
 
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
@@ -13,6 +14,7 @@ from flobc.task_api.capabilities import (
     FeedbackTask,
     JudgingTask,
     MeasuringTask,
+    ProcessTask,
     SamplingTask,
     has_capability,
 )
@@ -104,3 +106,19 @@ def describe_missing_feedback(task: object) -> str | None:
         f"With separate services, {receiver} gets no results of evaluations, because no service has all trainers' "
         "data. Whatever it derives from them keeps its first value; only flobc run provides them."
     )
+
+
+def assign_node(task: Task, role: str, index: int, launcher: str) -> None:
+    """Tell a task with processes which node this is. A site's ``launcher`` does not concern any other task."""
+    if has_capability(task, ProcessTask):
+        task.assign_node(role, index, launcher)
+
+
+@contextmanager
+def closing_task(task: Task) -> Iterator[None]:
+    """Context manager: stop the task's processes afterwards, so that they free their devices."""
+    try:
+        yield
+    finally:
+        if has_capability(task, ProcessTask):
+            task.close()

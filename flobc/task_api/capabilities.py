@@ -79,6 +79,22 @@ class PartitionedTask(Protocol):
         """
 
 
+class ProcessTask(Protocol):
+    """A partitioned task that keeps a process running for each node, as a script does.
+
+    Its ``train`` is no pure function: each call with a trainer's shard continues that trainer's loop.
+    """
+
+    def assign_node(self, role: str, index: int, launcher: str) -> None:
+        """Say which ``trainer`` or ``validator`` a service is, and with which command its site starts processes."""
+
+    def list_problems(self) -> Sequence[str]:
+        """Return a sentence for each process that has lately stopped. This must not wait for any of them."""
+
+    def close(self) -> None:
+        """Stop all processes. A later call starts them again."""
+
+
 class NotingTask(Protocol):
     """A task that tells people how it understood their data or program."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import shlex
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -16,7 +17,7 @@ from flobc.task_api.capabilities import validate_capabilities
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from flobc.text.did_you_mean import suggest
-from flobc.user_code.importing import find_code, import_module, import_object
+from flobc.user_code.importing import find_code, import_module, import_object, read_source
 from flobc.user_code.plugins import read_arguments
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
@@ -56,6 +57,27 @@ def _build_flower(text: str) -> Task:
     return build_flower_task(*split_flower_name(text))
 
 
+def split_script_name(text: str) -> tuple[str, list[str]]:
+    """Return the file and the arguments in ``FILE ARGUMENT...``, as a shell splits them. **Raises** UsageError."""
+    try:
+        file, *arguments = shlex.split(text) or [""]
+    except ValueError as error:
+        raise UsageError(f"The script's command {text!r} cannot be read ({error}); check its quotes.") from error
+    if not file.endswith(".py"):
+        raise UsageError(
+            f"{SCRIPT}: must be followed by a Python file, not {file!r}; a launcher belongs into FLOBC_LAUNCHER."
+        )
+    return file, arguments
+
+
+def _build_script(text: str) -> Task:
+    require_extras("torch")
+    from flobc.frameworks.script.task import ScriptTask  # noqa: PLC0415 - few commands need it
+
+    file, arguments = split_script_name(text)
+    return ScriptTask(Path(file), arguments)
+
+
 def _build_own(options: str) -> Task:
     parsed = parse_data_name(options)
     require_extras("torch", "data")
@@ -69,6 +91,7 @@ _SHIPPED: dict[str, Callable[[str], Task]] = {
     "synthetic": _build_synthetic,
 }
 _FLOWER = "flower"
+SCRIPT = "script"
 
 
 def shipped_names() -> tuple[str, ...]:
@@ -85,6 +108,7 @@ def get_task(text: str) -> Task:
             ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
             folder. ``package.module:object`` is imported; the module may be in the working directory.
             ``folder/mine.py`` is the file's only task, and ``folder/mine.py:object`` any.
+            ``script:train.py --epochs 3`` is a script that calls ``federate``, with its arguments.
 
     **Raises** UsageError if there is no such task. The message suggests the most similar name.
 
@@ -98,6 +122,8 @@ def get_task(text: str) -> Task:
         return _SHIPPED[name](rest)
     if name == _FLOWER:
         return _build_flower(rest)
+    if name == SCRIPT:
+        return _build_script(rest)
     if name == PREFIX and ":" in text:
         return _build_own(rest)
     if name.endswith(".py"):
@@ -118,6 +144,8 @@ def _import_file(path: Path, attribute: str) -> Task:
     """Return a task of a Python file. Its folder is searched for imports, as if Python ran the file."""
     if not path.is_file():
         raise UsageError(f"There is no file {path.absolute()}; check the path.")
+    if re.search(rb"\bfederate\(", read_source(path)):  # importing it would run its whole training
+        raise UsageError(f"{path} is a training script; name it as {SCRIPT}:{path}.")
     folder = path.absolute().parent
     if attribute:
         return _import_task(path.stem, attribute, folder)

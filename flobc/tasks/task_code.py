@@ -12,7 +12,7 @@ from pathlib import Path
 from flobc.data.task_uri import PREFIX, validate_paths
 from flobc.errors import DataError, UsageError
 from flobc.task_api.task import Task
-from flobc.tasks.registry import get_task, shipped_names, split_flower_name
+from flobc.tasks.registry import SCRIPT, get_task, shipped_names, split_flower_name, split_script_name
 from flobc.user_code.importing import Code, collect, find_code, find_package, list_files, list_unmet, read_source
 
 logger = logging.getLogger(__name__)
@@ -31,6 +31,8 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
     name, colon, rest = text.partition(":")
     if name in (*shipped_names(), PREFIX):
         return None
+    if name == SCRIPT:
+        return find_code(split_script_name(rest)[0], directory)
     if name == "flower":
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
     return find_code(name, directory) if colon or name.endswith(".py") else None
@@ -56,7 +58,12 @@ def validate_same_code(name: str, digest: bytes) -> None:
             "the task's image."
         )
     module, colon, _ = name.partition(":")
-    if not own and colon and module not in (*shipped_names(), PREFIX, "flower") and find_package(module, Path.cwd()):
+    if (
+        not own
+        and colon
+        and module not in (*shipped_names(), PREFIX, SCRIPT, "flower")
+        and find_package(module, Path.cwd())
+    ):
         raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
     if own != digest:
         raise UsageError(

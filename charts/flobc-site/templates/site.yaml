@@ -3,7 +3,7 @@
 {{- $ids := dict "root" . "role" "site" -}}
 {{- $kafka := .Values.kafka -}}
 {{- $config := dict "federation.json" .Values.federation -}}
-{{- $_ := set $config "site.yaml" (pick .Values "slots" "datasets" "environment" "hosts" | toPrettyJson) -}}
+{{- $_ := set $config "site.yaml" (pick .Values "slots" "datasets" "environment" "trainer" "validator" "hosts" | toPrettyJson) -}}
 {{- $_ := set $config "study-pod.json" (include "site.studyPod" . | fromYaml | toPrettyJson) -}}
 {{- $secrets := dict -}}
 {{- if not .Values.existingSecret }}{{ $_ := set $secrets "secrets.json" (pick .Values "secrets" | toJson | b64enc) }}{{ end -}}

@@ -24,6 +24,9 @@
 {{- if and (include "flobc.gpus" $options.resources) (not (has "FLOBC_DEVICE" $given)) }}
 - {name: FLOBC_DEVICE, value: cuda}
 {{- end }}
+{{- with $options.launcher }}
+- {name: FLOBC_LAUNCHER, value: {{ . | quote }}}
+{{- end }}
 {{- if and (include "flobc.hasData" .) (not (has "FLOBC_DATA_SETS" $given)) }}
 - {name: FLOBC_DATA_SETS, value: /data-sets}
 {{- end }}

@@ -125,10 +125,10 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
             tensors.append(TensorInfo(name, shape, dtype, "frozen", digest=compute_digest(tensor)))
     if not any(info.kind == "train" for info in tensors):
         raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
-    return ModelInfo(tuple(tensors), _list_embeddings(module))
+    return ModelInfo(tuple(tensors), list_embeddings(module))
 
 
-def _list_embeddings(module: nn.Module) -> tuple[str, ...]:
+def list_embeddings(module: nn.Module) -> tuple[str, ...]:
     """Return the names of the trained tensors in which only the rows of the data's words or ids get a gradient."""
     layers = (layer for layer in module.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag))
     tables = {id(parameter) for layer in layers for parameter in layer.parameters()}

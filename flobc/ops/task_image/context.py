@@ -37,7 +37,7 @@ def find_code(folder: Path, task: str | None) -> tuple[str, Code]:
         is_flower = (folder / PROJECT).is_file() and b"[tool.flwr" in (folder / PROJECT).read_bytes()
         task = "flower:." if is_flower else "task.py"
     code = find_task_code(task, folder)
-    is_absolute = task.removeprefix("flower:").startswith(("/", "~"))
+    is_absolute = task.removeprefix("flower:").removeprefix("script:").startswith(("/", "~"))
     if code is None or is_absolute or not code.folder.resolve().is_relative_to(folder.resolve()):
         raise UsageError(
             f"The folder {folder} does not contain the task {task}; give --task with a name relative to this folder, "

@@ -38,6 +38,7 @@ from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.proposals import SCHEMA, find_options
 from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
+from flobc.task_api.calls import assign_node, closing_task
 from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, StatefulTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Splits, Task, Vector
@@ -94,7 +95,7 @@ class Job:
     @cached_property
     def task(self) -> Task:
         """The study's task, with the trainer's data as its source. **Raises** whatever its code raises."""
-        return self._open_task(TRAIN)
+        return self._open_task(TRAIN, "trainer")
 
     def measure(self, vector: Vector | None) -> SiteFigures | None:
         """Return the site's exact figures of a model, or of its data alone; None if the task shows no examples.
@@ -162,7 +163,8 @@ class Job:
         for unmet in list_unmet(self._proposal.requirements):
             self._warn("packages", f"The study requires {unmet}; install this version.")
         with self._examining("device"):
-            _choose_device()
+            for role in ("validator", "trainer"):
+                set_device(self.plan.choose_hardware(role)["FLOBC_DEVICE"])
         if self._proposal.keep_updates and self.plan.trains:
             needed_bytes = 2 * count_update_bytes(self._proposal)  # the validator's files, and the auditor's copy
             if needed_bytes > shutil.disk_usage(self._given).free:
@@ -174,7 +176,7 @@ class Job:
             validate_same_model(task, self._genesis)
         with self._examining("model"):
             first = self._first
-        with self._examining("training"):
+        with self._examining("training"), closing_task(task):
             trained = self._take_step(first) if self.plan.trains and len(splits.train) else 0
         if (figures := self.measure(first if self._proposal.kind == "validation" else None)) is not None:
             counted = _count(figures)
@@ -202,17 +204,18 @@ class Job:
 
     def _count_validated(self, first: Vector) -> int:
         part = VALIDATION if self.plan.has_validation else TRAIN
-        task = self._open_task(part)
+        task = self._open_task(part, "validator")
         splits = self._load(task, part)
         if has_capability(task, PartitionedTask):
             return task.evaluate(first, splits.validation).examples
         return _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
 
-    def _open_task(self, part: str) -> Task:
-        _choose_device()
+    def _open_task(self, part: str, role: str) -> Task:
+        set_device(self.plan.choose_hardware("trainer")["FLOBC_DEVICE"])
         task = get_agreed_task(self._genesis.task, self._genesis.code)
         if has_capability(task, DataDependentTask):
             task.describe_with(find_source(self.find_data(part), self._proposal.seed))
+        assign_node(task, role, 0, self.plan.choose_hardware(role)["FLOBC_LAUNCHER"])
         return task
 
     def _load(self, task: Task, part: str) -> Splits:
@@ -253,10 +256,6 @@ def _count(figures: SiteFigures) -> Check:
     return Check(patients=flow.patients or 0, trained=flow.train or 0, validated=flow.validation or 0, figures=figures)
 
 
-def _choose_device() -> None:
-    set_device(os.environ.get("FLOBC_DEVICE", "cpu"))
-
-
 def _list_files(folder: Path) -> Iterator[Path]:
     """Yield the readable files below a folder. Hidden ones belong to editors and file managers."""
     for parent, folders, names in os.walk(folder):
@@ -270,6 +269,8 @@ def main() -> None:
     """Check the study in the folders that the command line names."""
     given, work, data = map(Path, sys.argv[1:])
     del sys.argv[1:]
+    logging.basicConfig(format="%(message)s")
+    logging.getLogger("flobc.script").setLevel(logging.INFO)  # the sandbox keeps no other file with a script's output
     write_atomically(work / CHECK, [Job(given, data).check().model_dump_json().encode()], flush=False)
 
 

@@ -52,6 +52,7 @@ def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, exposur
         min_patients=dataset.min_patients,
         has_validation=dataset.validation is not None,
         environment=policy.environment,
+        variables={"trainer": policy.trainer.list_variables(), "validator": policy.validator.list_variables()},
     )
 
 

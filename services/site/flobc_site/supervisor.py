@@ -53,7 +53,9 @@ from flobc.studies.checks import MAX_SENTENCE, SiteMeasurement
 from flobc.studies.documents import decode_document
 from flobc.studies.proof import StudyProof, read_proof
 from flobc.studies.recomputing import is_recomputed
+from flobc.task_api.calls import closing_task
 from flobc.task_api.task import Vector
+from flobc.tasks.registry import SCRIPT
 from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
 from flobc_site.study_reader import StudyReader
 
@@ -146,11 +148,17 @@ class Supervisor:
             settings |= {"DATA_SETS": data, "DP_EPSILON": plan.dp_epsilon or 0}
         if role == "validator":
             settings["KEEP_PAYLOADS"] = self._recomputes
+            if self._is_script():  # its trainer also has the site's whole data
+                settings["VALIDATOR_PARTITION"] = "shared"
         if self._study.proposed.proposal.start is not None:
             settings["INITIAL_MODEL"] = self._given / MODELS
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
-        libraries = ("torch",) if role == "trainer" and self._needs_torch() else ()
+        environment |= self._job.plan.choose_hardware(role)
+        libraries = ("torch",) if role == "trainer" and self._needs_torch() and not self._is_script() else ()
         return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service", *libraries))
+
+    def _is_script(self) -> bool:
+        return self._study.genesis.task.startswith(f"{SCRIPT}:")
 
     def _needs_torch(self) -> bool:
         """Return whether the trainer and the export should share one import of torch. A wrong guess only costs time."""
@@ -235,7 +243,7 @@ class Supervisor:
         try:
             stored = self._work / "validator"
             reader = StudyReader(str(self._progress.ledger), self._tls, kafka, self._study.genesis, stored)
-            with closing(reader):
+            with closing(reader), closing_task(self._job.task):
                 height = choose_height(reader)
                 export_folder(reader, folder / MODEL, height, self._job.task)
                 export_chain(reader, folder / CHAIN, payloads=False)

@@ -57,7 +57,8 @@ from flobc.runtime.participation_monitor import (
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
-from flobc.task_api.task import Vector
+from flobc.task_api.capabilities import ProcessTask, has_capability
+from flobc.task_api.task import Task, Vector
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
 from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, open_storage, recall_headers
 
@@ -116,6 +117,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         host.min_interval_ms = settings.min_interval_ms
         assignment = settings.get_shard_assignment()
         host.health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
+        watch_task(task, host.health_issues, loop)
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
         own = name_trainers(chain, identities, indices)
         host.review = ShareReview(
@@ -135,6 +137,13 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             host.stop()
             ledger.close()  # otherwise the follower would wait for the next block
             follower.stop(THREAD_STOP_S)
+
+
+def watch_task(task: Task, health_issues: HealthIssues, loop: EventLoop) -> None:
+    """Report why the task's processes have stopped. End them with the loop, which would wait for their training."""
+    if has_capability(task, ProcessTask):
+        loop.repeat(lambda: health_issues.update("its script", " ".join(task.list_problems()) or None))
+        loop.on_stop.append(task.close)
 
 
 def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:

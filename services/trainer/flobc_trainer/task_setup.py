@@ -21,7 +21,7 @@ from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.calls import describe_missing_feedback, prefers_many
+from flobc.task_api.calls import assign_node, describe_missing_feedback, prefers_many
 from flobc.task_api.capabilities import StatefulTask, has_capability
 from flobc.task_api.task import Examples, Task
 from flobc.task_api.train_settings import decode_budget
@@ -52,6 +52,7 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
     task = get_agreed_task(genesis.task, genesis.code)
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
     shards = load_training_shards(task, settings.get_shard_assignment(), count)
+    assign_node(task, "trainer", settings.get_shard_assignment().index, settings.launcher)
     validate_same_model(task, genesis)
     if genesis.params.privacy.noise:
         require_gradients(task)

@@ -52,6 +52,7 @@ from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc.task_api.calls import assign_node
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Task
 from flobc.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
@@ -313,6 +314,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
             steps=FileSteps(settings.data / "steps", flush=False),
         )
         shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
+        assign_node(task, "validator", settings.get_shard_assignment().index, settings.launcher)
         validate_same_model(task, genesis)
         _ensure_first_model(task, genesis, settings)
         warm_up_validator(genesis)

@@ -212,7 +212,7 @@ def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, name: str) 
     """
 
     def take(cause: str | None) -> None:
-        loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.report(name, cause))
+        loop.scheduler.post(lambda: health_issues.update(name, cause))
 
     return take
 

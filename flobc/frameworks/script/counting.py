@@ -1,0 +1,45 @@
+"""Counts the examples in what a script gives to its library."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from numbers import Integral
+from typing import Any
+
+from torch.utils.data import SubsetRandomSampler
+
+from flobc.errors import UsageError
+
+
+def count_examples(data: Any, argument: str) -> int:
+    """Return the number of examples of a loader, a dataset or arrays. A number stands for itself.
+
+    **Raises** UsageError that names the ``argument`` of ``federate``.
+
+    >>> count_examples(([[0.1], [0.2], [0.3]], [0, 1, 1]), "training")
+    3
+    """
+    if isinstance(data, Integral) and int(data) > 0:
+        return int(data)
+    if isinstance(data, tuple | Mapping) and data:  # inputs and labels
+        return count_examples(next(iter(data.values() if isinstance(data, Mapping) else data)), argument)
+    if isinstance(data, list) and data and all(hasattr(each, "batch_sampler") for each in data):
+        return sum(count_examples(each, argument) for each in data)
+    if hasattr(data, "batch_sampler"):
+        data = data.sampler if isinstance(data.sampler, SubsetRandomSampler | list | range) else data.dataset
+    try:
+        return len(data)
+    except TypeError:
+        choice = "NUMBER" if argument == "training" else "DATA with a length"
+        raise UsageError(
+            f"FLoBC cannot count the {argument} examples; give flobc.federate {argument}={choice}."
+        ) from None
+
+
+def count_batch(batch: Any) -> int:
+    """Return the number of examples in a batch: the length of its first array, or 0 if it has none."""
+    if hasattr(batch, "num_graphs"):
+        return int(batch.num_graphs)
+    if isinstance(batch, Mapping | tuple | list):
+        return next(filter(None, map(count_batch, batch.values() if isinstance(batch, Mapping) else batch)), 0)
+    return len(batch) if getattr(batch, "ndim", 0) else 0

@@ -1,0 +1,76 @@
+"""What a launcher starts on each rank: ``entry.py FOLDER SEED SCRIPT ARGUMENT...`` runs the script as ``__main__``.
+
+All nodes must build the same first model, and a site's trainer and validator must split its data alike. So the default
+generators start from a common seed. When the training begins, those that the script has not seeded itself become
+unpredictable again, as they are without FLoBC.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import random
+import runpy
+import shutil
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+import numpy as np
+import psutil
+
+from flobc.frameworks.script.messages import FOLDER_VARIABLE, LOCK
+
+SEED = 0x5C819707
+"""No script is likely to choose this seed itself."""
+
+
+def renew_generators() -> None:
+    """Seed the default generators from the operating system, except those that the script has seeded."""
+    import torch  # noqa: PLC0415 - a node imports this module, and needs no torch
+
+    is_torch_ours = torch.initial_seed() == SEED
+    is_numpy_ours = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED
+    if is_torch_ours:
+        torch.seed()
+    if is_numpy_ours:
+        np.random.set_bit_generator(np.random.MT19937())
+    if is_torch_ours and is_numpy_ours:  # Python's generator does not remember its seed
+        random.seed()
+
+
+def _seed_generators(seed: int) -> None:
+    import torch  # noqa: PLC0415 - as above
+
+    random.seed(seed)
+    np.random.set_bit_generator(np.random.MT19937(seed))
+    torch.manual_seed(seed)
+
+
+def _end_with_node(folder: Path) -> None:
+    """End this rank when its node has ended, even by SIGKILL, so that no GPU stays occupied."""
+    try:
+        with (folder / LOCK).open("rb") as lock:
+            fcntl.lockf(lock, fcntl.LOCK_SH)
+    except OSError:  # a rank on another machine need not see the folder; it ends when it loses the first rank
+        return
+    shutil.rmtree(folder, ignore_errors=True)
+    for child in psutil.Process().children(recursive=True):
+        with suppress(psutil.Error):
+            child.kill()
+    os._exit(1)
+
+
+def main() -> None:
+    """Run the script that the command line names."""
+    _, folder, seed, *sys.argv = sys.argv
+    os.environ[FOLDER_VARIABLE] = folder
+    threading.Thread(target=_end_with_node, args=(Path(folder),), daemon=True).start()
+    sys.path[:] = [str(Path(sys.argv[0]).parent), *(each for each in sys.path if Path(each) != Path(__file__).parent)]
+    _seed_generators(int(seed))
+    runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()

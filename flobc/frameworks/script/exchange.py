@@ -1,0 +1,212 @@
+"""Pauses a script's loop between rounds, and serves its node meanwhile. All ranks run this code together."""
+
+from __future__ import annotations
+
+import copy
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from flobc.errors import UsageError
+from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.frameworks.pytorch.model_factory import view_as_floats
+from flobc.frameworks.script.entry import renew_generators
+from flobc.frameworks.script.export import save_file, save_folder
+from flobc.frameworks.script.messages import EXPORT, VECTOR, Description, Reply, Request, choose_pause_s, receive
+from flobc.frameworks.script.ranks import Ranks
+from flobc.frameworks.script.weights import Weights, gather
+from flobc.protocol.chain_metric import ChainMetric
+
+_HEARTBEAT_S = 1.0
+"""So often, the first rank tells the others that it still waits. A longer wait in a collective could time out."""
+_EVALUATION_SEED = 0x5C02E
+"""Every evaluation draws the same random numbers, so that the losses of two models are comparable."""
+_COPY_DISTANCE = 0.5
+"""An optimizer's state that is this near to the weights, relative to their norm, is a copy. Moments are near 1."""
+_FEWEST_COMPARED = 16
+"""Fewer numbers may be near by chance."""
+_AFFIX = re.compile(r"^(eval|val|valid|validation|test)[_/]|[_/](val|valid|validation|epoch)$")
+_ACCURACY = re.compile(r"acc|((sparse_)?categorical_|binary_)accuracy")
+
+
+@dataclass(frozen=True)
+class Loop:
+    """What FLoBC needs of a library's loop once this has begun.
+
+    Attributes:
+        module: The model, with or without wrappers.
+        optimizers: Those of torch, perhaps wrapped by a library.
+        examples: The number of training examples of all ranks.
+        evaluate: Returns this rank's figures and their weight among the ranks, and the number of all examples.
+        reset_optimizer: Forgets the moments of an optimizer that is not torch's.
+        tokenizer: What prepares the inputs of a model of transformers.
+    """
+
+    module: nn.Module
+    optimizers: Sequence[Any]
+    examples: int
+    evaluate: Callable[[], tuple[Mapping[str, Any], int, int]]
+    reset_optimizer: Callable[[], None] = lambda: None
+    tokenizer: Any = None
+
+
+def unwrap_optimizer(optimizer: Any) -> Any:
+    """Return the optimizer of torch inside those of accelerate and Lightning."""
+    return unwrap_optimizer(optimizer.optimizer) if hasattr(optimizer, "optimizer") else optimizer
+
+
+class Exchange:
+    """A loop calls ``begin`` before its first step, and ``count_step`` after each. Both may wait for the next round."""
+
+    def __init__(self, folder: Path, metric: ChainMetric | None) -> None:
+        self._folder = folder
+        self._metric = metric
+        self._steps_left = 0
+        self._has_trained = False
+
+    def begin(self, loop: Loop) -> None:
+        """Describe the model to the node, and return with the weights of the first round. **Raises** UsageError."""
+        self._loop = loop
+        self._ranks = Ranks()
+        if self._ranks.is_first:
+            self._claim_folder()
+        self._weights = Weights(loop.module, self._ranks)
+        self._optimizers = [unwrap_optimizer(each) for each in loop.optimizers]
+        known = set(map(id, loop.module.parameters()))
+        groups = (group for optimizer in self._optimizers for group in optimizer.param_groups)
+        if any(id(weight) not in known for group in groups for weight in group["params"]):
+            raise UsageError(
+                "The optimizer trains weights that are no part of the model; give flobc.federate a module with all."
+            )
+        self._first_states: list[dict[Tensor, Any]] | None = None
+        renew_generators()
+        self._weights.store(self._folder / VECTOR, is_trained=False)
+        info = self._weights.info
+        self._serve(
+            Description(tensors=info.tensors, embeddings=info.embeddings, examples=loop.examples, metric=self._metric)
+        )
+
+    def count_step(self) -> None:
+        """After a round's last step, hand out the weights, and return with the next ones. **Raises** UsageError."""
+        self._steps_left -= 1
+        if self._steps_left:
+            return
+        if not self._has_trained:
+            self._has_trained = True
+            for optimizer in self._optimizers:
+                _validate_no_copy(optimizer)
+        self._weights.store(self._folder / VECTOR, is_trained=True)
+        self._serve(Reply())
+
+    def _claim_folder(self) -> None:
+        try:
+            (self._folder / "claimed").touch(exist_ok=False)
+        except FileExistsError:
+            raise UsageError(
+                "A second loop has begun. Federate only one, after init_process_group, and let the launcher restart no "
+                "ranks."
+            ) from None
+        except FileNotFoundError:
+            raise UsageError(
+                f"Rank 0 does not see {self._folder}; run it on the node's machine, or set TMPDIR to a shared folder."
+            ) from None
+
+    def _serve(self, answer: Description | Reply) -> None:
+        """Send an answer, and serve requests until one of them is a training."""
+        while True:
+            if self._ranks.is_first:
+                answer.send(self._folder)
+            request = self._await_request()
+            self._weights.load(self._folder / VECTOR)
+            if request.action == "reference":
+                self._reset_optimizers()
+            if request.steps:
+                self._steps_left = request.steps
+                return
+            answer = self._evaluate() if request.action == "evaluate" else self._save(request)
+
+    def _await_request(self) -> Request:
+        started_s = time.monotonic()
+        request = None
+        while request is None:
+            until_s = time.monotonic() + _HEARTBEAT_S
+            while self._ranks.is_first and request is None and time.monotonic() < until_s:
+                time.sleep(choose_pause_s(time.monotonic() - started_s))
+                request = receive(Request, self._folder)
+            request = self._ranks.share(request)
+        return request
+
+    def _reset_optimizers(self) -> None:
+        """Forget the moments. A reference must show where this model should move, not where earlier ones did."""
+        if self._first_states is None:  # mostly empty, but Adagrad fills its state when it is built
+            self._first_states = [dict(optimizer.state) for optimizer in self._optimizers]
+        for optimizer, first in zip(self._optimizers, self._first_states, strict=True):
+            optimizer.state.clear()
+            optimizer.state.update({weight: copy.deepcopy(state) for weight, state in first.items()})
+        self._loop.reset_optimizer()
+
+    def _evaluate(self) -> Reply:
+        modes = {layer: layer.training for layer in self._loop.module.modules()}
+        with own_randomness(_EVALUATION_SEED), torch.no_grad():
+            self._loop.module.eval()
+            figures, weight, examples = self._loop.evaluate()
+        self._loop.module.train()
+        for layer, is_training in modes.items():
+            layer.training = is_training
+        parts = [part for part in self._ranks.gather((name_figures(figures) if weight else {}, weight)) if part[1]]
+        if not parts:
+            raise UsageError("The script's validation data has no batch; check the data, and drop_last.")
+        weights = [weight for _, weight in parts]
+        means = {name: float(np.average([own[name] for own, _ in parts], weights=weights)) for name in parts[0][0]}
+        return Reply(figures=means, examples=min(examples, sum(weights)))
+
+    def _save(self, request: Request) -> Reply:
+        state = self._weights.gather_state()
+        if self._ranks.is_first:
+            (directory := self._folder / EXPORT).mkdir()
+            if request.action == "save_file":
+                save_file(state, directory)
+            else:
+                save_folder(self._loop.module, self._loop.tokenizer, state, directory)
+        return Reply()
+
+
+def name_figures(figures: Mapping[str, Any]) -> dict[str, float]:
+    """Return an evaluation's single numbers, by their own and by plain names. **Raises** UsageError without a loss.
+
+    >>> name_figures({"val_loss": 0.5, "acc": 0.9, "per_class": [1, 2]})
+    {'val_loss': 0.5, 'acc': 0.9, 'loss': 0.5, 'accuracy': 0.9}
+    """
+    named = {name: float(value) for name, value in figures.items() if hasattr(value, "real") and not np.ndim(value)}
+    for name, value in list(named.items()):
+        plain = _AFFIX.sub("", name)
+        named.setdefault("accuracy" if _ACCURACY.fullmatch(plain) else plain, value)
+    if "loss" not in named:
+        raise UsageError(
+            f"The script's validation gives {', '.join(figures) or 'no figure'}, but validators need a loss; report "
+            "one as loss or val_loss, of a single data set."
+        )
+    if named.get("accuracy", 0) > 1:
+        raise UsageError(f"The script reports the accuracy {named['accuracy']:g}; report a share from 0 to 1.")
+    return named
+
+
+def _validate_no_copy(optimizer: Any) -> None:
+    """Refuse an optimizer with its own copy of the weights, from which its next step would undo the chain's."""
+    weights = sorted((each for each in optimizer.state if isinstance(each, Tensor)), key=lambda each: -each.numel())
+    for weight in weights[:1]:
+        values = view_as_floats(gather(weight)).float()
+        for name, state in optimizer.state[weight].items():
+            is_alike = isinstance(state, Tensor) and state.shape == weight.shape and weight.numel() >= _FEWEST_COMPARED
+            if is_alike and (view_as_floats(gather(state)) - values).norm() < _COPY_DISTANCE * values.norm():
+                raise UsageError(
+                    f"{type(optimizer).__name__} keeps its own copy of the weights ({name}), which the chain's "
+                    "model cannot replace; use another optimizer."
+                )

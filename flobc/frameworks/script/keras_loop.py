@@ -1,0 +1,58 @@
+"""The ``fit`` of Keras with the torch backend. A callback counts its steps."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import keras
+
+from flobc.errors import UsageError
+from flobc.frameworks.pytorch.keras_models import wrap_keras
+from flobc.frameworks.script.counting import count_examples
+from flobc.frameworks.script.exchange import Exchange, Loop
+
+
+def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> Any:
+    """Return the callback with which ``fit`` begins the exchange, for the arguments of ``federate``."""
+    if keras.backend.backend() != "torch":
+        raise UsageError("FLoBC needs the torch backend of Keras; set KERAS_BACKEND=torch.")
+    return _FederationCallback(exchange, count_examples(training, "training"), validation)
+
+
+class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
+    def __init__(self, exchange: Exchange, examples: int, validation: Any) -> None:
+        super().__init__()
+        self._exchange = exchange
+        self._examples = examples
+        self._validation = validation
+        self._batches = 0
+        self._first_state: list[Any] | None = None
+
+    def on_train_begin(self, logs: Any = None) -> None:
+        if self.model.steps_per_execution != 1:
+            raise UsageError("FLoBC counts single steps; compile the model without steps_per_execution.")
+        if getattr(self.model.optimizer, "ema_overwrite_frequency", None):
+            raise UsageError("With ema_overwrite_frequency, the optimizer would undo the chain's model; leave it out.")
+        self._exchange.begin(Loop(wrap_keras(self.model), [], self._examples, self._evaluate, self._reset_optimizer))
+
+    def on_train_batch_end(self, batch: int, logs: Any = None) -> None:
+        self._batches += 1
+        if self._batches % (getattr(self.model.optimizer, "gradient_accumulation_steps", None) or 1) == 0:
+            self._exchange.count_step()
+
+    def _evaluate(self) -> tuple[Mapping[str, Any], int, int]:
+        arrays = self._validation if isinstance(self._validation, tuple) else (self._validation,)
+        inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(arrays)
+        figures = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
+        self.model.train()  # fit does this only when an epoch begins
+        examples = count_examples(inputs if labels is None else labels, "validation")
+        return figures, examples, examples
+
+    def _reset_optimizer(self) -> None:
+        # The counter of steps stays, because the schedule follows it.
+        moments = [each for each in getattr(self.model.optimizer, "variables", ()) if each.shape]
+        if self._first_state is None:
+            self._first_state = [each.value.detach().clone() for each in moments]
+        for variable, first in zip(moments, self._first_state, strict=False):
+            variable.assign(first)

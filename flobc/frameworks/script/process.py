@@ -1,0 +1,174 @@
+"""Starts a script with the site's launcher, exchanges messages with it, and says why it ended."""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+import numpy as np
+import psutil
+
+from flobc.errors import DataError, UsageError
+from flobc.frameworks.script import entry
+from flobc.frameworks.script.messages import LOCK, VECTOR, M, Reply, Request, choose_pause_s, receive
+from flobc.task_api.task import Vector
+
+_KEPT_LINES = 2000
+"""Enough for the tracebacks of eight ranks, and what led to them."""
+_LONGEST_LINE = 2000
+_STOP_S = 5.0
+"""A launcher gets this long to stop its ranks, which may be on other machines."""
+_SILENT_START_S = 120.0
+"""Loading a large model may take so long. After that, a launcher may be waiting for a machine."""
+_ERROR = re.compile(r"(?P<rank>\[rank\d+\]: )?(?P<text>[\w.]*(Error|Exception|\.py: error): .+)")
+_OF_LAUNCHER = re.compile(r"ChildFailedError|CalledProcessError|SignalException")
+_SIGNAL = re.compile(r"Signal \d+ \((SIG(?!TERM|ABRT)\w+)\) received")
+"""How torchrun reports a killed rank. The two other signals are mostly a consequence of that."""
+
+logger = logging.getLogger("flobc.script")
+
+
+class ScriptEndedError(DataError):
+    """A script has ended, although its node still needed it."""
+
+
+class ScriptProcess:
+    """One run of a script, with all its ranks. It ends with this object or this process.
+
+    ``name`` is for messages. The script's output becomes records of the log. **Raises** UsageError.
+    """
+
+    def __init__(
+        self, name: str, launcher: Sequence[str], script: Sequence[str], environment: Mapping[str, str], seed: int
+    ) -> None:
+        self._name = name
+        self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
+        self._lines: deque[str] = deque(maxlen=_KEPT_LINES)
+        lock = (self.folder / LOCK).open("wb")
+        fcntl.lockf(lock, fcntl.LOCK_EX)  # unlike flock, a fork of this process does not inherit it
+        try:
+            self._launcher = subprocess.Popen(
+                [*launcher, entry.__file__, str(self.folder), str(seed), *script],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                cwd=_choose_directory(self.folder),
+                env=environment,
+                encoding="utf-8",
+                errors="replace",
+                start_new_session=True,  # Ctrl-C is for the node, which may still finish its round
+            )
+        except OSError as error:
+            lock.close()
+            shutil.rmtree(self.folder)
+            raise UsageError(
+                f"The launcher {launcher[0]} cannot be started ({error.strerror}); correct FLOBC_LAUNCHER."
+            ) from error
+        self._reader = threading.Thread(target=_forward, args=(self._launcher.stdout, name, self._lines), daemon=True)
+        self._reader.start()
+        self.close = weakref.finalize(self, _stop, os.getpid(), self._launcher, lock, self.folder)
+
+    def ask(self, request: Request, vector: Vector) -> Reply:
+        """Hand a model of shape (D,) to the script, and wait for its reply. **Raises** ScriptEndedError."""
+        vector.tofile(self.folder / VECTOR)
+        request.send(self.folder)
+        return self.wait_for(Reply, f"its loop ended before it had taken the round's {request.steps} steps")
+
+    def read_vector(self) -> Vector:
+        """Return the model that belongs to the script's last message. **Shapes**: (D,)."""
+        return np.fromfile(self.folder / VECTOR, np.float32)
+
+    def wait_for(self, kind: type[M], if_finished: str) -> M:
+        """Return the next message. **Raises** ScriptEndedError, with ``if_finished`` as the cause of a regular end."""
+        started_s = time.monotonic()
+        warns = kind is not Reply
+        while self._launcher.poll() is None:
+            with suppress(FileNotFoundError):  # another thread has closed this object
+                if (message := receive(kind, self.folder)) is not None:
+                    return message
+            waited_s = time.monotonic() - started_s
+            if warns and waited_s > _SILENT_START_S:
+                warns = False
+                last = self._lines[-1] if self._lines else "nothing"
+                logger.warning("%s has not begun its loop after %.0f s; it last said: %s", self._name, waited_s, last)
+            time.sleep(choose_pause_s(waited_s))
+        if not self.close.alive:
+            raise DataError(f"{self._name} was stopped.")
+        self.close()
+        self._reader.join(_STOP_S)
+        code = self._launcher.returncode
+        lines = list(self._lines)
+        with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="flobc-", suffix=".log", delete=False) as log:
+            log.writelines(f"{line}\n" for line in lines)
+        cause = find_cause(lines, code) if code else if_finished
+        raise ScriptEndedError(f"{self._name} has stopped ({cause}); its log is {log.name}.")
+
+
+def find_cause(lines: Sequence[str], code: int) -> str:
+    """Return why a launcher failed: the signal of a rank, or the last error of the rank that failed first.
+
+    >>> find_cause(["[rank1]: KeyError: 'age'", "[rank0]: RuntimeError: Connection closed by peer"], 1)
+    "KeyError: 'age'"
+    """
+    if code < 0:
+        return f"it was killed by {signal.Signals(-code).name}"
+    if killed := next(filter(None, map(_SIGNAL.search, lines)), None):
+        return f"a rank was killed by {killed[1]}"
+    errors = [match for line in lines if (match := _ERROR.match(line)) and not _OF_LAUNCHER.search(line)]
+    if not errors:
+        return f"exit status {code}" + "".join(f", after: {line}" for line in lines[-1:])
+    last = [match for match in errors if match["rank"] == errors[0]["rank"]][-1]
+    return re.sub(r"^flobc\.errors\.\w+: ", "", last["text"]).rstrip(".")
+
+
+def _choose_directory(folder: Path) -> Path:
+    """Return the working directory. In an image or a study, it is read-only, but scripts write checkpoints there."""
+    here = Path.cwd()
+    if os.access(here, os.W_OK):
+        return here
+    (work := folder / "work").mkdir()
+    for path in here.iterdir():
+        (work / path.name).symlink_to(path)
+    return work
+
+
+def _forward(output: IO[str], name: str, lines: deque[str]) -> None:
+    with output:
+        while read := output.readline(_LONGEST_LINE):
+            if line := read.rstrip():
+                lines.append(line)
+                logger.info("%s: %s", name, line)
+
+
+def _stop(owner: int, launcher: subprocess.Popen[str], lock: IO[bytes], folder: Path) -> None:
+    if os.getpid() != owner:
+        return
+    ranks = []
+    if launcher.poll() is None:
+        with suppress(psutil.Error):
+            ranks = psutil.Process(launcher.pid).children(recursive=True)  # torchrun gives each a session of its own
+        launcher.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            launcher.wait(_STOP_S)
+    with suppress(OSError):
+        os.killpg(launcher.pid, signal.SIGKILL)
+    for rank in ranks:
+        with suppress(psutil.Error):
+            rank.kill()
+    launcher.wait()
+    lock.close()
+    shutil.rmtree(folder, ignore_errors=True)

@@ -1,0 +1,38 @@
+"""The ranks of a script. They talk through ``torch.distributed``, so only the first one needs to reach the node."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from torch import Tensor, distributed
+
+T = TypeVar("T")
+
+
+class Ranks:
+    """All processes of the script, or this one alone. All ranks must make the same calls in the same order."""
+
+    def __init__(self) -> None:
+        self._count = distributed.get_world_size() if distributed.is_available() and distributed.is_initialized() else 1
+        self.is_first = self._count == 1 or distributed.get_rank() == 0
+        # The script's own group may be of NCCL, which keeps a GPU busy while it waits.
+        self._group = distributed.new_group(backend="gloo") if self._count > 1 else None
+
+    def share(self, value: T) -> T:
+        """Return the first rank's value."""
+        values = [value]
+        if self._group is not None:
+            distributed.broadcast_object_list(values, src=0, group=self._group)
+        return values[0]
+
+    def share_tensor(self, tensor: Tensor) -> None:
+        """Overwrite a tensor on the CPU with that of the first rank."""
+        if self._group is not None:
+            distributed.broadcast(tensor, src=0, group=self._group)
+
+    def gather(self, value: T) -> list[T]:
+        """Return the values of all ranks."""
+        values: list[Any] = [value] * self._count
+        if self._group is not None:
+            distributed.all_gather_object(values, value, group=self._group)
+        return values

@@ -1,0 +1,176 @@
+"""Reads and writes the tensors of a script's model in place, wherever they lie and however they are sharded.
+
+A rank holds only one whole tensor at a time, so a model need not fit into the memory of one rank.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.nn.parallel import DataParallel, DistributedDataParallel
+from torch.nn.parameter import is_lazy
+
+from flobc.errors import UsageError
+from flobc.frameworks.pytorch.model_factory import compute_digest, list_embeddings, view_as_floats
+from flobc.frameworks.script.ranks import Ranks
+from flobc.protocol.genesis import TensorKind
+from flobc.task_api.task import ModelInfo, TensorInfo
+
+_REPLICATING = (DistributedDataParallel, DataParallel)
+_REFUSED = {"FullyShardedDataParallel": "FSDP1", "DeepSpeedEngine": "DeepSpeed"}
+"""Wrappers that keep the real weights outside the module's parameters."""
+_RANK_TOLERANCE = 1e-6
+"""Ranks take the same steps, but different devices may round them differently."""
+
+
+def unwrap(module: nn.Module) -> nn.Module:
+    """Return a model without the wrappers of DDP and ``torch.compile`` around it."""
+    return unwrap(next(module.children())) if _is_wrapper(module) else module
+
+
+def _is_wrapper(module: nn.Module) -> bool:
+    return isinstance(module, _REPLICATING) or type(module).__name__ == "OptimizedModule"
+
+
+def _is_sharded(tensor: Tensor) -> bool:
+    return isinstance(tensor, getattr(sys.modules.get("torch.distributed.tensor"), "DTensor", ()))
+
+
+def gather(tensor: Any) -> Tensor:
+    """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
+    part = tensor.detach()
+    # An offloaded shard must first return to the device on which the ranks communicate.
+    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if _is_sharded(part) else part
+    return whole.cpu()
+
+
+def _assign(tensor: Any, values: Tensor) -> None:
+    if tensor.is_complex():
+        values = torch.view_as_complex(values)
+    if _is_sharded(tensor):
+        distribute = sys.modules["torch.distributed.tensor"].distribute_tensor
+        values = distribute(values, tensor.device_mesh, tensor.placements, src_data_rank=None)
+    tensor.copy_(values)
+
+
+class Weights:
+    """The tensors of ``module``, under the names that they have without wrappers. **Raises** UsageError.
+
+    Parameters with a gradient are trained. No trial step shows which buffers change, so all with finite real values
+    are averaged. Other buffers, such as counters, stay with each script, and count as they were at first.
+    """
+
+    def __init__(self, module: nn.Module, ranks: Ranks) -> None:
+        self._module = module
+        self._ranks = ranks
+        layers = dict(module.named_modules(remove_duplicate=False))
+        for name in filter(None, (_REFUSED.get(type(layer).__name__) for layer in layers.values())):
+            raise UsageError(f"FLoBC cannot hand weights to {name}; use FSDP2 (fully_shard) or DDP.")
+        if any(map(is_lazy, module.parameters())):
+            raise UsageError("The model has lazy layers without a size; run it on one batch before flobc.federate.")
+        wrappers = {name: layer for name, layer in layers.items() if _is_wrapper(layer)}
+        self._wrapped = {f"{name}.{next(each.named_children())[0]}".lstrip(".") for name, each in wrappers.items()}
+        self._local: dict[str, Tensor] = {}
+        self.info = self._describe()
+        self._has_trained = False
+
+    def _describe(self) -> ModelInfo:
+        tensors: dict[int, TensorInfo] = {}
+        state = self._list()
+        buffers = {id(buffer) for buffer in self._module.buffers()}
+        for name, tensor in state.items():
+            kind: TensorKind = "train" if tensor.requires_grad else "frozen"
+            if id(tensor) in buffers and tensor.is_floating_point() and gather(tensor).isfinite().all():
+                kind = "variance" if name.endswith("running_var") else "buffer"
+            elif id(tensor) in buffers:  # a script that resumes from its checkpoint has counted batches before
+                first = gather(tensor).clone()
+                self._local[name] = first.zero_() if name.endswith("num_batches_tracked") else first
+            if id(tensor) not in tensors:
+                digest = compute_digest(gather(self._local.get(name, tensor))) if kind == "frozen" else b""
+                shape = tuple(tensor.shape) + (2,) * tensor.is_complex()
+                tensors[id(tensor)] = TensorInfo(name, shape, str(tensor.dtype).removeprefix("torch."), kind, digest)
+        if not any(each.kind == "train" for each in tensors.values()):
+            raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
+        return ModelInfo(tuple(tensors.values()), tuple(map(self._rename, list_embeddings(self._module))))
+
+    def _rename(self, name: str) -> str:
+        parts = name.split(".")
+        return ".".join(part for end, part in enumerate(parts, 1) if ".".join(parts[:end]) not in self._wrapped)
+
+    def reshard(self) -> None:
+        """Drop the whole weights that FSDP2 keeps after a forward pass. It would use them instead of new ones."""
+        sharded = getattr(sys.modules.get("torch.distributed.fsdp"), "FSDPModule", ())
+        layers: list[Any] = [layer for layer in self._module.modules() if isinstance(layer, sharded)]
+        for layer in layers:
+            layer.reshard()
+
+    def _list(self) -> dict[str, Tensor]:
+        self.reshard()
+        state = self._module.state_dict(keep_vars=True)
+        return {self._rename(name): tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
+
+    @torch.no_grad()
+    def load(self, path: Path) -> None:
+        """Give all ranks the vector in the first rank's file."""
+        state = self._list()
+        for tensor, start, _ in self.info.layout:
+            values = torch.from_numpy(
+                _read(path, tensor, start) if self._ranks.is_first else np.empty(tensor.shape, "f")
+            )
+            self._ranks.share_tensor(values)
+            _assign(state[tensor.name], values)
+
+    def store(self, path: Path, *, is_trained: bool) -> None:
+        """Write the vector to the first rank's file. After a training, this file still has its start.
+
+        **Raises** UsageError if a training has changed what the chain would never see.
+        """
+        state = self._list()
+        total = 0.0
+        with path.open("r+b" if is_trained else "wb") if self._ranks.is_first else nullcontext() as file:
+            for tensor, start, _ in self.info.layout:
+                values = view_as_floats(gather(state[tensor.name]))
+                total += float(values.abs().sum(dtype=torch.float64)) if tensor.kind == "train" else 0
+                if file is None:
+                    continue
+                if is_trained and values.element_size() < 4:  # rounding to 16 bits is no part of what was learnt
+                    given = torch.from_numpy(_read(path, tensor, start))
+                    values = given + (values.float() - given.to(values.dtype).float())
+                file.write(values.float().contiguous().numpy().data)
+        if is_trained:
+            self._validate_frozen(state)
+            if not np.allclose(self._ranks.gather(total), total, _RANK_TOLERANCE, 0, equal_nan=True):
+                raise UsageError("The ranks have trained different weights; wrap the model with DDP or FSDP2.")
+
+    def _validate_frozen(self, state: dict[str, Tensor]) -> None:
+        for tensor in self.info.tensors:
+            if tensor.kind != "frozen" or tensor.name not in state or tensor.name in self._local:
+                continue
+            now = state[tensor.name]
+            # Digests only once, because those of a large base take longer than a round.
+            if now.requires_grad or not (self._has_trained or compute_digest(gather(now)) == tensor.digest):
+                raise UsageError(
+                    f"The loop changes {tensor.name}, which was frozen when it began; give it requires_grad=True from "
+                    "the start, or keep it outside the model."
+                )
+        self._has_trained = True
+
+    def gather_state(self) -> dict[str, Tensor]:
+        """Return the whole state dict on the first rank's CPU, and nothing on other ranks. Tied tensors stay tied."""
+        state = self._list() | self._local
+        whole = {}
+        for key, tensor in {id(tensor): tensor for tensor in state.values()}.items():
+            values = gather(tensor)
+            if self._ranks.is_first:
+                whole[key] = values
+        return {name: whole[id(tensor)] for name, tensor in state.items() if whole}
+
+
+def _read(path: Path, tensor: TensorInfo, start: int) -> Any:
+    return np.fromfile(path, np.float32, tensor.size, offset=4 * start).reshape(tensor.shape)
