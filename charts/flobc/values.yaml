@@ -119,6 +119,8 @@ trainers:
   resources:
     requests: {cpu: 100m, memory: 288Mi}
     limits: {memory: 2Gi}
+  # The command that starts a script, such as `torchrun --standalone --nproc-per-node gpu` (`flobc docs scripts`).
+  launcher: ""
   # Additional environment variables, as in a container.
   extraEnv: []
   # Additional volumes, as in a pod.
@@ -164,6 +166,8 @@ validators:
   resources:
     requests: {cpu: 100m, memory: 384Mi}
     limits: {memory: 2Gi}
+  # The command that starts a script, such as `torchrun --standalone --nproc-per-node gpu` (`flobc docs scripts`).
+  launcher: ""
   # Additional environment variables, as in a container.
   extraEnv: []
   # Additional volumes, as in a pod.

@@ -41,9 +41,9 @@ def measure_free_bytes(root: Path = Path("/")) -> int:
     return min([int(psutil.virtual_memory().available), *list_free_bytes(root)])
 
 
-def get_max_memory() -> int:
-    """Return this process's peak memory in bytes."""
-    maximum = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+def get_max_memory(who: int = resource.RUSAGE_SELF) -> int:
+    """Return this process's peak memory in bytes, or with ``RUSAGE_CHILDREN`` that of its largest ended child."""
+    maximum = resource.getrusage(who).ru_maxrss
     return maximum if sys.platform == "darwin" else maximum * 1024  # Linux reports KiB
 
 

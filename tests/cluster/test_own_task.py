@@ -280,3 +280,21 @@ def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) ->
     app.release.install(tmp_path, app.read_values(), "--set", counts)
     app.release.wait_until("block 2", lambda: app.release.read_height() >= 2)
     assert len(app.release.list_trainers(2)) == 1
+
+
+def test_a_script_trains_under_torchrun_from_its_image(project: Project, tmp_path: Path) -> None:
+    folder = shutil.copytree(ROOT / "examples" / "script", tmp_path / "script")
+    script = replace(project, folder=folder, release=Release(project.release.cluster, NAMESPACE, "script"))
+    task = "script:train.py --site {index} --sites {count}"
+    done = script.flobc("ops", "build-image", ".", "--task", task, "--tag", f"{project.registry}-script", "--push")
+    assert done.returncode == 0, done.stderr
+    counts = (
+        "trainers.replicas=2,validators.replicas=1,data.shards=2,genesis.founders=2,explorer.enabled=false,rounds=3"
+    )
+    ranks = "trainers.launcher=torchrun --standalone --nproc-per-node 2,trainers.resources.limits.memory=3Gi"
+    script.release.install(tmp_path, script.read_values(), "--set", counts, "--set", ranks)
+    script.release.wait_until("block 3", lambda: script.release.read_height() >= 3)
+    assert len(script.release.list_trainers(3)) == 2
+    assert script.release.verify()["height"] == 3
+    pod = next(pod for pod in script.release.list_objects("pods") if pod["spec"]["containers"][0]["name"] == "trainer")
+    assert script.run_in(pod, "sh", "-c", "grep -lz '^RANK=1$' /proc/[0-9]*/environ || true").strip()

@@ -10,6 +10,8 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+import yaml
+from safetensors.numpy import load_file
 
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.run_directory import load_genesis_file
@@ -225,3 +227,53 @@ def test_a_budget_holds_across_studies(federation):
     assert re.fullmatch(r"declined: .* epsilon of genomes to 4\.46\d, but its budget is 4", str(view.sites["west"]))
     assert view.reason == "the study has 2 of the 3 sites that it needs, and lacks west"
     assert sites.read("west").datasets["genomes"].spent == pytest.approx(3, abs=0.01)
+
+
+SCRIPT = """
+import os, pathlib, sys, torch, flobc
+inputs = torch.randn(int(pathlib.Path(sys.argv[1]).read_text()), 4)
+pathlib.Path("checkpoint").touch()
+print("hardware", os.environ.get("WORLD_SIZE"), os.environ.get("CUDA_VISIBLE_DEVICES"))
+model, loss, labels = torch.nn.Linear(4, 2), torch.nn.CrossEntropyLoss(), (inputs[:, 0] > 0).long()
+if "RANK" in os.environ:
+    torch.distributed.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(model)
+optimizer = torch.optim.SGD(model.parameters(), 0.5)
+flobc.federate(model, optimizer, inputs[40:], [(inputs[:40], labels[:40])], loss=loss)
+while True:
+    optimizer.zero_grad()
+    loss(model(inputs[40:]), labels[40:]).backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.parametrize("names", [SITES[:1], pytest.param(SITES, marks=pytest.mark.soak)], ids=["one", "three"])
+def test_a_script_runs_in_a_study_as_each_site_chooses(federation, names):
+    sites, *_ = federation
+    folder = sites.folder
+    study = f"script-{len(names)}"
+    (folder / "public").mkdir(exist_ok=True)
+    (folder / "train.py").write_text(SCRIPT)
+    for number, data in enumerate(("public", *(f"data/{name}/patients" for name in names)), 1):
+        (folder / data / "size.txt").write_text(str(100 * number))
+    launchers = {"north": "env CUDA_VISIBLE_DEVICES=7 python", "south": "torchrun --standalone --nproc-per-node 2"}
+    for name, launcher in launchers.items():
+        policy = folder / name / "site.yaml"
+        policy.write_text(json.dumps(yaml.safe_load(policy.read_text()) | {"trainer": {"launcher": launcher}}))
+    terms = f"--data public --sites {','.join(names)} --dataset patients --rounds 3 --round-timeout 1h --purpose Own"
+    digest = sites.ask(f"flobc study propose {study} 'script:train.py {{data}}/size.txt' {terms} --dir north")["digest"]
+    for name in names:
+        sites.wait_for(name, study)
+        sites.run(f"flobc study approve {study} --digest {digest} --dir {name}")
+    sites.wait_for("north", study, lambda view: view.progress and view.progress.height)
+    sites.run(f"flobc study export {study} --out {study} --wait --dir north")
+
+    assert sites.ask(f"flobc verify {study}")["studies"][0]["recomputed"] == dict.fromkeys(names, 3)
+    weight = load_file(folder / study / "model" / "model.safetensors")["weight"]
+    assert weight[1, 0] - weight[0, 0] > 2
+    wait_until(lambda: not any((folder / name / "studies" / study).exists() for name in names))
+    expected = {("north", "trainer"): "None 7", ("north", "validator"): "1 None", ("south", "trainer"): "2 None"}
+    for (name, role), hardware in expected.items():
+        assert (
+            name not in names or f"hardware {hardware}" in (folder / name / "logs" / study / f"{role}.log").read_text()
+        )

@@ -24,6 +24,9 @@
 {{- if and (include "flobc.hasSites" .) (not (and (eq $values.data.partition "groups") (eq (int $values.data.shards) $sites) (eq (int $values.genesis.founders) $sites))) -}}
 {{- fail (printf "chain.task is %s, whose sites each have a trainer and a validator; set data.partition to groups, and set data.shards, genesis.founders and the numbers of trainers and validators to the number of sites." $values.chain.task) -}}
 {{- end -}}
+{{- if and (eq $task "script") (contains "{count}" $values.chain.task) (not $values.data.parties) (ne (int $values.data.shards) (int $values.genesis.founders)) -}}
+{{- fail "chain.task has {count}, which is data.shards for trainers and genesis.founders for validators; set both to the same number, or validators would score on training data." -}}
+{{- end -}}
 {{- if and (eq $task "data") (not (or $values.data.existingClaim $values.data.parties)) -}}
 {{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (`flobc docs kubernetes`)." $values.chain.task) -}}
 {{- end -}}

@@ -7,6 +7,11 @@
 {{- end -}}
 {{- end -}}
 
+{{/* A script runs up to its loop to build the first model, so this needs a validator's memory and GPUs. Takes root. */}}
+{{- define "flobc.scriptResources" -}}
+{{- if hasPrefix "script:" .Values.chain.task -}}{{ toYaml .Values.validators.resources }}{{- end -}}
+{{- end -}}
+
 {{/* Settings. None depends on a number of pods, so that scaling restarts no pod. */}}
 {{- define "flobc.learnerSettings" -}}
 {{ include "flobc.indexVariable" . }}
@@ -56,14 +61,21 @@
     {{- if eq .role "validator" }}
     - {name: SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}
     - {name: OMP_NUM_THREADS, value: "1"}
+    {{- with $options.launcher }}
+    - {name: FLOBC_LAUNCHER, value: {{ . | quote }}}
+    {{- end }}
     {{- if include "flobc.hasData" . }}
     - {name: FLOBC_DATA_DIR, value: /data-sets}
     {{- end }}
     {{- end }}
   securityContext: {{- include "flobc.container" . | nindent 4 }}
   resources:
+    {{- if and (eq .role "validator") (include "flobc.scriptResources" .root) }}
+    {{- include "flobc.scriptResources" .root | nindent 4 }}
+    {{- else }}
     requests: {cpu: 10m, memory: 64Mi}
     limits: {memory: {{ eq .role "validator" | ternary $memory "512Mi" }}} # to compute the first model
+    {{- end }}
   volumeMounts:
     - {name: data, mountPath: /data}
     - {name: chain, mountPath: /chain, readOnly: true}

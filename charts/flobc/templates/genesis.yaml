@@ -97,11 +97,14 @@ spec:
             - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
             - {name: INSTANCE, value: {{ .Release.Name | quote }}}
             - {name: OMP_NUM_THREADS, value: "1"}
+            {{- with .Values.validators.launcher }}
+            - {name: FLOBC_LAUNCHER, value: {{ . | quote }}}
+            {{- end }}
             {{- if $data }}
             - {name: FLOBC_DATA_DIR, value: /data-sets}
             {{- end }}
           securityContext: {{- include "flobc.container" . | nindent 12 }}
-          resources: {{- toYaml .Values.genesis.resources | nindent 12 }}
+          resources: {{- include "flobc.scriptResources" . | default (toYaml .Values.genesis.resources) | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             {{- if $data }}

@@ -1,8 +1,7 @@
-"""What a launcher starts on each rank: ``entry.py FOLDER SEED SCRIPT ARGUMENT...`` runs the script as ``__main__``.
+"""What a launcher starts on each rank: ``entry.py FOLDER SEEDING SCRIPT ARGUMENT...`` runs the script as ``__main__``.
 
-All nodes must build the same first model, and a site's trainer and validator must split its data alike. So the default
-generators start from a common seed. When the training begins, those that the script has not seeded itself become
-unpredictable again, as they are without FLoBC.
+A site's trainer and validator must split its data alike, so the default generators start from a common seed. When the
+training begins, those that the script has not seeded itself become unpredictable again, as they are without FLoBC.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 import numpy as np
 import psutil
@@ -24,6 +24,10 @@ from flobc.frameworks.script.messages import FOLDER_VARIABLE, LOCK
 
 SEED = 0x5C819707
 """No script is likely to choose this seed itself."""
+
+Seeding = Literal["common", "other", "by_parameter"]
+"""Only a run with ``common`` trains. ``other`` shows what depends on that seed. With ``by_parameter``, the first weights
+do not depend on how many random numbers the script has drawn for its data, so every site gets the same ones."""
 
 
 def renew_generators() -> None:
@@ -48,6 +52,15 @@ def _seed_generators(seed: int) -> None:
     torch.manual_seed(seed)
 
 
+def _seed_each_parameter() -> None:
+    import torch  # noqa: PLC0415 - as above
+
+    # A layer registers a parameter before it draws its values. The script's own seed still decides them.
+    torch.nn.modules.module.register_module_parameter_registration_hook(
+        lambda *_: _seed_generators(random.Random(torch.initial_seed()).getrandbits(32))
+    )
+
+
 def _end_with_node(folder: Path) -> None:
     """End this rank when its node has ended, even by SIGKILL, so that no GPU stays occupied."""
     try:
@@ -64,11 +77,13 @@ def _end_with_node(folder: Path) -> None:
 
 def main() -> None:
     """Run the script that the command line names."""
-    _, folder, seed, *sys.argv = sys.argv
+    _, folder, seeding, *sys.argv = sys.argv
     os.environ[FOLDER_VARIABLE] = folder
     threading.Thread(target=_end_with_node, args=(Path(folder),), daemon=True).start()
     sys.path[:] = [str(Path(sys.argv[0]).parent), *(each for each in sys.path if Path(each) != Path(__file__).parent)]
-    _seed_generators(int(seed))
+    _seed_generators(SEED + (seeding == "other"))
+    if seeding == "by_parameter":
+        _seed_each_parameter()
     runpy.run_path(sys.argv[0], run_name="__main__")
 
 

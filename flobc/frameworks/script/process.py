@@ -53,7 +53,12 @@ class ScriptProcess:
     """
 
     def __init__(
-        self, name: str, launcher: Sequence[str], script: Sequence[str], environment: Mapping[str, str], seed: int
+        self,
+        name: str,
+        launcher: Sequence[str],
+        script: Sequence[str],
+        environment: Mapping[str, str],
+        seeding: entry.Seeding,
     ) -> None:
         self._name = name
         self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
@@ -62,7 +67,7 @@ class ScriptProcess:
         fcntl.lockf(lock, fcntl.LOCK_EX)  # unlike flock, a fork of this process does not inherit it
         try:
             self._launcher = subprocess.Popen(
-                [*launcher, entry.__file__, str(self.folder), str(seed), *script],
+                [*launcher, entry.__file__, str(self.folder), seeding, *script],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,

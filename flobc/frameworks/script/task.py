@@ -17,7 +17,7 @@ import shutil
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from pathlib import Path
@@ -25,8 +25,8 @@ from typing import Any
 
 import numpy as np
 
-from flobc.errors import NotFoundError, UsageError
-from flobc.frameworks.script.entry import SEED
+from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.frameworks.script.entry import Seeding
 from flobc.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
 from flobc.frameworks.script.process import ScriptEndedError, ScriptProcess
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
@@ -42,6 +42,7 @@ logger = logging.getLogger(__name__)
 _ROLES = ("trainer", "validator")
 _STEPS = 20
 """Few enough for a short script to last several rounds, and enough that an update is no plain gradient."""
+_NO_LOOP = "it ended before a loop that was given to flobc.federate began"
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
 _ONE_RANK = {"RANK": "0", "LOCAL_RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "localhost", "MASTER_PORT": "0"}
@@ -81,6 +82,8 @@ class ScriptTask:
         self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
         self._source = DataSource()
         self._count = 1
+        self._has_partitions = False
+        self._is_service = False
         self._nodes: dict[tuple[str, int], _Node] = {}
         self._own = ("validator", 0)
         self._description: Description | None = None
@@ -119,6 +122,7 @@ class ScriptTask:
         self.close()
         self._source = source
         self._count = partitions
+        self._has_partitions = True
         self._description = None
         numbers = range(partitions)
         train, validation = (Examples(np.array([(role, n) for n in numbers]), np.array(numbers)) for role in (0, 1))
@@ -128,6 +132,7 @@ class ScriptTask:
         """Let the script of this node describe the model too, so that the process starts no other."""
         self._own = (role, index % self._count)
         self._launcher = launcher
+        self._is_service = True
 
     def list_problems(self) -> Sequence[str]:
         """Return why scripts have stopped, as long as they have not answered again."""
@@ -146,15 +151,28 @@ class ScriptTask:
         return ModelInfo(description.tensors, description.embeddings)
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return the weights with which the script begins its loop. **Shapes**: (D,)."""
+        """Return the weights with which the script begins its loop. **Shapes**: (D,).
+
+        Unless this process has all nodes, sites with other data must be able to compute the same weights.
+        """
+        if self._has_partitions and not self._is_service:
+            return self._read_first().copy()
+        return self._start_once("by_parameter")[1]
+
+    def _read_first(self) -> Vector:
         self._describe()
         assert self._first is not None
-        return np.array(self._first)
+        return self._first
+
+    def _start_once(self, seeding: Seeding) -> tuple[Description, Vector]:
+        self.close()  # a device may have no room for a second model
+        with closing(self._launch(_Node(*self._own), seeding)) as process:
+            return process.wait_for(Description, _NO_LOOP), process.read_vector()
 
     def get_chain_metric(self) -> ChainMetric | None:
         """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""
         metric = self._describe().metric
-        figures = self._evaluate(self._get_node(*self._own), self.initial_vector(0)).figures
+        figures = self._evaluate(self._get_node(*self._own), self._read_first()).figures
         if metric is not None and metric.name not in figures:
             raise UsageError(f"{self.name} names the metric {metric.name}, but measures only {', '.join(figures)}.")
         return metric or (ACCURACY if ACCURACY.name in figures else None)
@@ -276,8 +294,10 @@ class ScriptTask:
         """Return a node's script, and start it if it does not run. **Raises** DataError, UsageError."""
         if node.process is not None and node.process.close.alive:
             return node.process
-        process = node.process = self._launch(node, SEED)
-        description = process.wait_for(Description, "it ended before a loop that was given to flobc.federate began")
+        if node not in list(self._nodes.values()):  # this call was waiting when the task was closed
+            raise DataError(f"{self._name_node(node)} was stopped.")
+        process = node.process = self._launch(node, "common")
+        description = process.wait_for(Description, _NO_LOOP)
         node.examples = description.examples
         if self._description is None:
             self._first = process.read_vector()
@@ -290,7 +310,7 @@ class ScriptTask:
             )
         return process
 
-    def _launch(self, node: _Node, seed: int) -> ScriptProcess:
+    def _launch(self, node: _Node, seeding: Seeding) -> ScriptProcess:
         values = {
             "data": str((self._source.directory or Path()).absolute()),
             "index": str(node.index),
@@ -316,7 +336,7 @@ class ScriptTask:
             "PYTHONUNBUFFERED": "1",
         }
         script = [str(self._script), *fill(self._arguments)]
-        return ScriptProcess(self._name_node(node), fill(launcher) or [sys.executable], script, environment, seed)
+        return ScriptProcess(self._name_node(node), fill(launcher) or [sys.executable], script, environment, seeding)
 
 
 def _find_difference(ours: Sequence[Any], theirs: Sequence[Any]) -> str | None:

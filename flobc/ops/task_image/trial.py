@@ -11,6 +11,7 @@ from __future__ import annotations
 import dataclasses
 import importlib
 import json
+import resource
 import sys
 import tempfile
 import time
@@ -26,6 +27,8 @@ from flobc.preparation.genesis_builder import build_genesis
 from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
+from flobc.task_api.capabilities import ProcessTask, has_capability
+from flobc.task_api.task import Task
 
 _SERVICES = ("flobc_trainer.service", "flobc_validator.service")
 
@@ -59,7 +62,7 @@ def measure_task(name: str, data: Path | None) -> Measurement:
     services_bytes = get_max_memory()
     settings, task = resolve({"task": name, "data_dir": data}, purpose="system")
     genesis, first = build_genesis(settings, task, (), ())
-    genesis_bytes = get_max_memory()
+    genesis_bytes = _measure_peak(task)
     everything = ShardAssignment(0, 1, "iid", settings.seed, data)
     task.evaluate(first, load_validation_shard(task, everything, 1))
     (shard,) = load_training_shards(task, everything, 1)
@@ -72,10 +75,17 @@ def measure_task(name: str, data: Path | None) -> Measurement:
         frozen=genesis.model.count("frozen"),
         services_bytes=services_bytes,
         genesis_bytes=genesis_bytes,
-        training_bytes=get_max_memory(),
+        training_bytes=_measure_peak(task),
         training_s=time.monotonic() - start_s,
         tmp_bytes=_count_bytes(Path(tempfile.gettempdir())),
     )
+
+
+def _measure_peak(task: Task) -> int:
+    if not has_capability(task, ProcessTask):
+        return get_max_memory()
+    task.close()  # the system reports only on children that have ended
+    return get_max_memory() + get_max_memory(resource.RUSAGE_CHILDREN)
 
 
 def _count_bytes(folder: Path) -> int:

@@ -176,6 +176,14 @@ class Job:
             validate_same_model(task, self._genesis)
         with self._examining("model"):
             first = self._first
+        if (
+            self.plan.trains
+            and compute_model_digest(first, self._genesis.model.chunk_size) != self._genesis.initial_model
+        ):
+            self._warn(
+                "model",
+                "The task builds another first model here. If no site builds the proposer's, the study cannot begin.",
+            )
         with self._examining("training"), closing_task(task):
             trained = self._take_step(first) if self.plan.trains and len(splits.train) else 0
         if (figures := self.measure(first if self._proposal.kind == "validation" else None)) is not None:

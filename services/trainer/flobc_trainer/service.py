@@ -141,9 +141,15 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
 
 def watch_task(task: Task, health_issues: HealthIssues, loop: EventLoop) -> None:
     """Report why the task's processes have stopped. End them with the loop, which would wait for their training."""
-    if has_capability(task, ProcessTask):
-        loop.repeat(lambda: health_issues.update("its script", " ".join(task.list_problems()) or None))
-        loop.on_stop.append(task.close)
+    if not has_capability(task, ProcessTask):
+        return
+
+    def look() -> None:
+        health_issues.update("the script", " ".join(task.list_problems()) or None)
+        loop.scheduler.call_later(RETRY_MS, look)
+
+    look()
+    loop.on_stop.append(task.close)
 
 
 def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:

@@ -1,0 +1,254 @@
+"""A script is a trainer: its library runs its own loop, and FLoBC only hands weights in and out."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import numpy as np
+import psutil
+import pytest
+from safetensors import safe_open
+
+from flobc import DataSource, TrainSettings, UsageError, get_task, run
+from flobc.cli.main import main
+from flobc.ops.local.free_ports import find_free_port
+from flobc.task_api.model_spec import build_model_spec
+from tests.support.waiting import wait_until
+from tests.support.warm_python import warm_python
+
+pytestmark = pytest.mark.slow
+
+SCRIPTS = Path(__file__).parents[1] / "support" / "scripts"
+EXAMPLE = Path(__file__).parents[2] / "examples" / "script" / "train.py"
+ALONE = {"trainers": 1, "validators": 1, "preset": "fedavg", "codec": "int16"}
+STEPS = TrainSettings(epochs=None, steps=4, round=1)
+PLAIN = """
+import os, pathlib, random, numpy, torch, flobc
+from torch import nn
+index, role = int(os.environ["FLOBC_SCRIPT_INDEX"]), os.environ["FLOBC_SCRIPT_ROLE"]
+inputs = torch.randn(32 + 16 * index, 8)
+labels = (inputs[:, 0] > 0).long()
+model = nn.Sequential(nn.Linear(8, 8), nn.Tanh(), nn.Linear(8, 2))
+optimizer = torch.optim.Adam(model.parameters(), 0.01)
+options, steps = dict(training=inputs, validation=[(inputs, labels)], loss=nn.CrossEntropyLoss()), 1000
+{before}
+flobc.federate(model, optimizer, **options)
+for step in range(steps):
+    {each}
+    optimizer.zero_grad()
+    nn.functional.cross_entropy(model(inputs), labels).backward()
+    optimizer.step()
+"""
+
+
+@pytest.fixture(scope="module")
+def python():
+    libraries = ("transformers:Trainer", "transformers:LlamaForCausalLM", "lightning", "keras", "sklearn.datasets")
+    with warm_python(*libraries, "flobc.frameworks.script.exchange") as command:
+        yield command
+
+
+@pytest.fixture(autouse=True)
+def _launcher(python, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(python))
+
+
+@pytest.fixture
+def open_task():
+    def open_one(name, sites=1):
+        task = stack.enter_context(closing(get_task(name)))
+        splits = task.load_partitions(DataSource(), sites)
+        return task, splits, task.initial_vector(0)
+
+    with ExitStack() as stack:
+        yield open_one
+
+
+def write(before="", each=""):
+    Path("train.py").write_text(PLAIN.format(before=before, each=each))
+    return "script:train.py"
+
+
+def with_ranks(python):
+    """Return a launcher of two ranks that does not import torch itself."""
+    Path("ranks.sh").write_text(
+        f"export MASTER_ADDR=127.0.0.1 WORLD_SIZE=2 LOCAL_WORLD_SIZE=2 GLOO_SOCKET_IFNAME=lo MASTER_PORT={find_free_port()}\n"
+        f'[ "$FLOBC_SCRIPT_ROLE" = trainer ] && MASTER_PORT={find_free_port()}\n'
+        'RANK=1 LOCAL_RANK=1 "$@" &\nRANK=0 LOCAL_RANK=0 "$@"\n'
+    )
+    return ["sh", "ranks.sh", *python]
+
+
+@pytest.mark.parametrize(
+    ("library", "ranks"), [("accelerate", 1), ("transformers", 1), ("lightning", 1), ("keras", 1), ("lightning", 2)]
+)
+def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(library, ranks, python, monkeypatch):
+    launcher = python if ranks == 1 else with_ranks(python)
+    monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(launcher))
+    subprocess.run([*launcher, SCRIPTS / "classifier.py", library], check=True)
+    result = run(task=f"script:{SCRIPTS}/classifier.py {library}", rounds=3, steps=4, **ALONE)
+
+    with safe_open("alone.safetensors", "np") as alone:
+        for tensor, start, stop in result.prepared.task.model_info().layout:
+            expected = alone.get_tensor(tensor.name.split(".")[1] if library == "keras" else tensor.name)
+            np.testing.assert_allclose(result.vector[start:stop], expected.ravel(), atol=2e-5, err_msg=tensor.name)
+        if ranks == 1:  # otherwise Lightning states the loss of one rank
+            assert result.history[-1]["loss"] == pytest.approx(float(alone.metadata()["loss"]), abs=1e-4)
+    assert np.abs(result.vector - result.prepared.initial_model).max() > 0.05
+    assert result.blocks[0].body.headers[0].num_examples == 48
+
+
+@pytest.mark.parametrize("library", ["accelerate", "transformers", "lightning", "keras"])
+def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_task):
+    task, splits, first = open_task(f"script:{SCRIPTS}/classifier.py {library}")
+    before = task.evaluate(first, splits.validation)
+    trained = task.train(first, splits.validation, STEPS, 0).vector
+
+    assert task.evaluate(np.zeros_like(first), splits.validation).loss == pytest.approx(np.log(2))
+    assert (task.evaluate(first, splits.validation).loss, before.examples) == (before.loss, 21)
+    assert np.dot(task.train(first, splits.validation, STEPS, 0).vector - first, trained - first) > 0
+
+
+@pytest.mark.parametrize("site", [0, 1], ids=["DDP", "FSDP2"])
+def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python, open_task, monkeypatch):
+    name = f"script:{SCRIPTS}/language_model.py {site}"
+    single, splits, vector = open_task(name)
+    monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
+    double, _, _ = open_task(name)
+
+    assert double.model_info() == single.model_info()
+    for _ in range(2):
+        losses = [task.evaluate(vector, splits.validation).loss for task in (single, double)]
+        assert losses[1] == pytest.approx(losses[0], abs=1e-5)
+        expected, found = (task.train(2 * vector, splits.validation, STEPS, 0).vector for task in (single, double))
+        assert np.linalg.norm(found - expected) < 1e-3 * np.linalg.norm(expected - 2 * vector)
+        vector = expected
+    spec = build_model_spec(single.model_info(), 1024)
+    assert double.encode_model(vector, spec) == single.encode_model(vector, spec)
+
+
+def test_the_example_learns_despite_an_attacker_and_its_export_verifies():
+    name = f"script:{EXAMPLE} --site {{index}} --sites {{count}}"
+    result = run(task=name, trainers=4, rounds=6, attack="sign_flip:trainers=3", directory="run")
+
+    assert result.test_accuracy > 0.88
+    assert result.trust[3] < min(result.trust[index] for index in range(3)) / 2
+    assert not list(Path().glob("flobc-script-*"))
+    assert main(["model", "export", "run", "--out", "model"]) == 0
+    assert main(["verify", "model"]) == 0
+    assert "sgd" not in Path("model/README.md").read_text().lower()
+
+
+def test_a_reference_does_not_depend_on_earlier_ones(open_task):
+    task, splits, first = open_task(write())
+    once, _, again = (task.train(start, splits.validation, STEPS, 0).vector for start in (first, -first, first))
+    np.testing.assert_array_equal(again, once)
+
+
+@pytest.mark.parametrize(
+    ("end", "cause"),
+    [
+        ("break", "its loop ended before"),
+        ("os.kill(os.getpid(), 9)", "killed by SIGKILL"),
+        ("{}['age']", "KeyError: 'age'"),
+    ],
+)
+def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end, cause, caplog):
+    name = write(each=f"if role == 'trainer' and step == 9: print('last words'); {end}")
+    result = run(task=name, rounds=4, steps=4, **ALONE)
+
+    (sentence,) = (message for message in caplog.messages if "has stopped" in message)
+    assert cause in sentence
+    assert "last words" in Path(re.search(r"its log is (\S+)\. ", sentence)[1]).read_text()
+    assert [row["accepted"] for row in result.history] == [1] * 4
+
+
+@pytest.mark.parametrize(
+    ("before", "each", "sentence"),
+    [
+        ("steps = 3", "", "ended before it had taken the round's 4 steps"),
+        ("open('patients.csv')", "", "FileNotFoundError.*patients.csv"),
+        ("del options['loss']", "", "cannot compute the loss"),
+        ("del options['validation']", "", "missing a required.*validation"),
+        ("options['metric'] = flobc.ChainMetric('dice', True)", "", "names the metric dice"),
+        ("optimizer.add_param_group({'params': nn.Parameter(torch.ones(1))})", "", "no part of the model"),
+        ("model[0].requires_grad_(False)", "model.requires_grad_()", "changes 0.weight"),
+        ("model[0].requires_grad_(False)", "model[0].bias.mul_(0.9)", "changes 0.bias, which was frozen"),
+        ("model[0].requires_grad_(False).bias.add_(role == 'trainer')", "", "tensor 0.bias in train.py of trainer 0"),
+        ("", "if step: optimizer.state[model[0].weight]['slow'] = model[0].weight.data + 0", "own copy.*slow"),
+        ("model[1].phases = torch.rand(8)", "", r"1\.phases"),
+    ],
+)
+def test_what_would_give_a_wrong_model_is_refused(before, each, sentence):
+    with pytest.raises(UsageError, match=sentence):
+        run(task=write(before, each), rounds=2, steps=4, **ALONE)
+
+
+def test_ranks_that_train_apart_are_refused(python, monkeypatch):
+    monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
+    name = write("torch.distributed.init_process_group('gloo'); inputs += torch.distributed.get_rank()")
+    with pytest.raises(UsageError, match="ranks have trained different weights"):
+        run(task=name, rounds=1, **ALONE)
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ({"dp_epsilon": 3}, "differential privacy"),
+        ({"learning_rate": 0.5}, "--learning-rate has no effect"),
+        ({"epochs": 2}, "--steps"),
+        ({"attack": "label_flip:trainers=1"}, "its data itself"),
+        ({"task": "train.py"}, "name it as script:train.py"),
+        ({"task": "script:torchrun train.py"}, "FLOBC_LAUNCHER"),
+    ],
+)
+def test_what_a_script_cannot_honour_is_refused_by_name(options, sentence):
+    with pytest.raises(UsageError, match=sentence):
+        run(**{"task": write(), "rounds": 1} | options)
+
+
+@pytest.mark.parametrize("is_seeded", [False, True])
+def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_task):
+    seeds = "torch.manual_seed(1); numpy.random.seed(1); random.seed(1)" if is_seeded else ""
+    name = write(
+        seeds, "pathlib.Path('noise').write_text(f'{torch.rand(1).item()} {numpy.random.rand()} {random.random()}')"
+    )
+    noises = []
+    for _ in range(2):
+        task, splits, first = open_task(name)
+        task.train(first, splits.train, STEPS, 0)
+        noises.append(np.loadtxt("noise"))
+    assert (noises[0] == noises[1]).tolist() == [is_seeded] * 3
+
+
+def test_sites_with_unequal_data_build_the_same_first_model(open_task):
+    vectors = []
+    for index in range(2):
+        task, _, _ = open_task(write(), sites=2)
+        task.assign_node("validator", index, os.environ["FLOBC_LAUNCHER"])
+        vectors.append(task.initial_vector(0))
+    np.testing.assert_array_equal(*vectors)
+    assert len(np.unique(vectors[0])) == len(vectors[0])
+
+
+def test_rounding_to_bfloat16_is_no_part_of_an_update(open_task):
+    task, splits, first = open_task(
+        write("model.bfloat16(); inputs = inputs.bfloat16(); optimizer.param_groups[0]['lr'] = 0")
+    )
+    start = first + np.float32(1e-4)
+    np.testing.assert_array_equal(task.train(start, splits.train, STEPS, 0).vector, start)
+
+
+def test_a_script_ends_when_its_node_is_killed():
+    name = write("pathlib.Path('pid').write_text(f'{os.getpid()} {os.environ[\"FLOBC_SCRIPT_FOLDER\"]}')")
+    code = f"import flobc, os; task = flobc.get_task({name!r}); task.model_info(); os.kill(os.getpid(), 9)"
+    subprocess.run([sys.executable, "-c", code], check=False)
+    pid, folder = Path("pid").read_text().split()
+    wait_until(lambda: not psutil.pid_exists(int(pid)))
+    assert not Path(folder).exists()
