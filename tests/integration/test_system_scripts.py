@@ -22,7 +22,7 @@ from tests.support.warm_python import warm_python
 pytestmark = pytest.mark.slow
 
 TASK = f"script:{Path(__file__).parents[1]}/support/scripts/language_model.py {{index}}"
-OPTIONS = "--trainers 3 --validators 1 --steps 4 --codec int16 --payloads open --round-timeout 8s"
+OPTIONS = "--trainers 3 --validators 1 --steps 4 --codec int16 --no-encryption --round-timeout 8s"
 LAUNCHER = """
 while [ -e held ]; do sleep 0.1; done
 on_two_hosts="env GLOO_SOCKET_IFNAME=wire torchrun --nnodes 2 --master-addr 10.9.0.1"
@@ -70,6 +70,7 @@ def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_kille
     with warm_python("transformers:Trainer", "transformers:LlamaForCausalLM") as python:
         Path("launcher.sh").write_text(LAUNCHER.format(hosts=hosts, python=shlex.join(python)))
         with whole_system(tmp_path / "system", ("--task", TASK, *OPTIONS.split()), ledgers=1) as system:
+            system.wait_until("six ranks at their first step", lambda: len(list(Path().glob("waiting-*"))) == 6, 280)
             ranks = [list_ranks(system, f"trainer-{index}") for index in range(3)]
             assert list(map(len, ranks)) == [2, 2, 2]
             assert len({Path(f"/proc/{rank.pid}/ns/net").readlink() for rank in ranks[0]}) == 2

@@ -35,6 +35,7 @@ rows = [{"input_ids": text, "labels": text} for text in texts]
 
 def wait_while_paused(*_):
     while os.environ.get("FLOBC_SCRIPT_ROLE") == "trainer" and Path("paused").exists():
+        Path(f"waiting-{site}-{rank}").touch()
         time.sleep(0.05)
 
 
