@@ -19,6 +19,7 @@ The codec ``auto`` needs the model's size, which may need data. So ``fit_to_mode
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -47,7 +48,7 @@ from flobc.task_api.capabilities import (
     validate_capabilities,
 )
 from flobc.task_api.task import Task
-from flobc.task_api.train_settings import TrainSettings, decode_train_settings
+from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, decode_train_settings, encode_train_settings
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code, warn_of_other_versions
 from flobc.text.did_you_mean import suggest
@@ -63,6 +64,8 @@ _ROUNDS = "follows from --rounds"
 
 COMPRESS_FROM = 500_000
 """From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
+_BASE_PER_ADAPTER = 10
+"""From this ratio on, an adapter in ``int16`` is about as small as the whole model in ``sign``."""
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
 """Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
@@ -377,6 +380,8 @@ def _validate_numbers(known_to_differ: str, trainers: int) -> None:
 
 
 def _validate_training(values: Given, asked: Given) -> None:
+    if asked.get("optimizer") == OWN_OPTIMIZER:
+        raise ParameterError("optimizer", "Only a task can say that it has its own optimizer; leave --optimizer out.")
     if all(name in asked for name in _LENGTHS):
         raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
     if values["dp_noise_multiplier"]:
@@ -543,11 +548,12 @@ def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
     return dataclasses.replace(settings, rounds=height, sources={**settings.sources, "rounds": "the run ended early"})
 
 
-def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainParams:
+def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int = 0) -> ChainParams:
     """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
 
     Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
-    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (ADR 28).
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (ADR 28). An adapter on many
+    ``frozen`` parameters keeps ``int16`` instead of ``sign``, which would need more of its slow rounds (ADR 68).
 
     >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
     ['int16', 'sparse']
@@ -558,7 +564,8 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainPar
         return params
     rule = params.aggregation.rule
     may_need_dense = rule in COORDINATE_RULES or rule not in RULES  # nothing is known about a plug-in
-    if trained < COMPRESS_FROM or params.privacy.noise or may_need_dense:
+    is_adapter = not is_sgd and frozen >= _BASE_PER_ADAPTER * trained
+    if trained < COMPRESS_FROM or is_adapter or params.privacy.noise or may_need_dense:
         return dataclasses.replace(params, codec="int16")
     return dataclasses.replace(params, codec="sparse" if is_sgd else "sign")
 
@@ -588,7 +595,7 @@ def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, m
 
 def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
-    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd)
+    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd, frozen=model.count("frozen"))
     # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
     fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
@@ -600,6 +607,9 @@ def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> Reso
 def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> list[dict[str, str]]:
     """Return ``parameter``, ``value`` and ``source`` of each parameter that is read with these settings."""
     values = _Values(settings).by_name
+    if settings.training.optimizer == OWN_OPTIMIZER:
+        stated = json.loads(encode_train_settings(settings.training))
+        values |= {name: None for name, item in PARAMETERS.items() if item.group == TRAINING and name not in stated}
     return [
         {"parameter": name, "value": item.show(values[name]), "source": settings.sources.get(name, DEFAULT)}
         for name, item in PARAMETERS.items()

@@ -9,6 +9,7 @@ from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 
+from flobc.data.chats import CHATS
 from flobc.data.column_encoding import Column
 from flobc.data.loader import TableRows, build_data_options, load_own
 from flobc.data.site_results import train_alone
@@ -200,8 +201,9 @@ class SiteData:
                 return found
             fields = dict(found)
         examples = parts[0] if len(parts) == 1 else concatenate(parts)
+        with_chance = not outcomes and self._encoding.get("format") != CHATS  # answers cannot be shuffled by position
         for each in candidates if outcomes else [*candidates, LOSS]:
-            if metric := OwnMetric(task, each.name, examples, persons).measure(vector, alone, with_chance=not outcomes):
+            if metric := OwnMetric(task, each.name, examples, persons).measure(vector, alone, with_chance=with_chance):
                 fields["metrics"] = {**fields["metrics"], "own": metric}
                 fields |= {"own_name": shorten_name(each.name), "is_higher_better": each.higher_is_better}
                 return Performance(**fields)

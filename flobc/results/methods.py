@@ -15,7 +15,7 @@ from flobc.protocol.blocks import Block, Reason
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
-from flobc.task_api.train_settings import decode_budget, decode_train_settings
+from flobc.task_api.train_settings import OWN_OPTIMIZER, decode_budget, decode_train_settings
 from flobc.text.formatting import show_count
 
 _MODELS = {
@@ -67,7 +67,10 @@ def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...
     task = parse_data_name(rest)
     criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
     sentences = [f"The outcome was the column “{task.label}”."] if task.label else []
-    sentences.append(f"Patients were included if they had a known outcome{criteria}.")
+    included = f"Patients were included if they had a known outcome{criteria}."
+    sentences.append(
+        "Each chat counted as one patient, and its answers were the outcome." if task.has_chats else included
+    )
     if has_model:
         sentences.append(f"The model was {_MODELS.get(task.model, f'the pretrained {task.model}')} with {weights}.")
         if task.model in ("", "mlp"):
@@ -188,9 +191,12 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
         )
     rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
     step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
+    how = "with the optimizer and schedule of the study's own code"
+    if training.optimizer != OWN_OPTIMIZER:
+        how = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
+        how += f"{training.schedule} schedule{batches}"
     return [
-        f"In a round, each site trained for {length} ({_OPTIMIZERS[training.optimizer]}, learning rate "
-        f"{training.learning_rate:g}, {training.schedule} schedule{batches}).",
+        f"In a round, each site trained for {length} ({how}).",
         _SCORINGS[params.scoring.mode],
         f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
         "each round.",

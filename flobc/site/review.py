@@ -34,7 +34,7 @@ from flobc.studies.policy import FEWEST_EXAMPLES, MEAN
 from flobc.studies.proposals import SCHEMA, ProposedStudy, find_options
 from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
-from flobc.task_api.train_settings import decode_train_settings
+from flobc.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
 from flobc.text.formatting import show_count, show_size, show_text
 from flobc.user_code.importing import REQUIREMENTS
 
@@ -434,9 +434,10 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     if count and not get_fault_tolerance(count):
         yield "with fewer than 4 validators, the study stops if one of them fails"
     training = decode_train_settings(proposal.genesis.training)
-    examples = (training.steps or 0) * training.batch_size
+    examples = training.fewest_examples
     if not proposal.genesis.params.privacy.noise and 0 < examples < FEWEST_EXAMPLES:
-        yield f"an update is learnt from only {show_count(examples, 'example')}, so validators may reconstruct them"
+        unit = "step" if training.optimizer == OWN_OPTIMIZER else "example"
+        yield f"an update is learnt from only {show_count(examples, unit)}, so validators may reconstruct them"
 
 
 def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:

@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from flobc.config.file_validation import FileModel, parsed, read_model
-from flobc.config.value_types import choice, number, text, whole
+from flobc.config.value_types import choice, device, number, text, whole
 from flobc.config.yaml_loader import parse_document
 from flobc.data.disclosure import FEWEST_PERSONS
 from flobc.privacy.accountant import get_epsilon
@@ -70,7 +70,7 @@ class Rule(FileModel):
             and params.weights.weight_by != "claims"
             and not proposal.known_to_differ
             and proposal.min_validators >= self.min_validators
-            and (reads_all or (training.steps or 0) * training.batch_size >= self.min_examples)
+            and (reads_all or training.fewest_examples >= self.min_examples)
             and proposal.rounds <= self.max_rounds
             and (self.max_epsilon is None or (epsilon is not None and epsilon <= self.max_epsilon))
         )
@@ -104,7 +104,7 @@ class DatasetPolicy(FileModel):
 class NodePolicy(FileModel):
     """Where a site's trainer or validator computes: its ``device``, and the ``launcher`` that starts a script."""
 
-    device: Annotated[str | None, parsed(text("a device"))] = None
+    device: Annotated[str | None, parsed(device())] = None
     launcher: Annotated[str | None, parsed(text("a command"))] = None
 
     def list_variables(self) -> dict[str, str]:

@@ -156,7 +156,7 @@ class GradientTask(Protocol):
 
 
 class StatefulTask(Protocol):
-    """A task whose trainers keep a state that they never publish, such as a personal head.
+    """A task whose trainers keep a state that they never publish, such as a personal head or an optimizer.
 
     The trainer reads the state when it starts a training, and stores the new one just before it publishes the update.
     Both happen on its loop, never on a worker. So the stored states do not depend on the speed of threads.
@@ -166,6 +166,14 @@ class StatefulTask(Protocol):
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
         """Train like ``train``, and also return the new state. At first, ``state`` is empty."""
+
+
+class StateDeclaringTask(Protocol):
+    """A task that has ``train_with_state``, but needs it only for some models."""
+
+    @property
+    def keeps_state(self) -> bool:
+        """Whether trainers keep a state. If not, they call ``train``, and several may share a pass."""
 
 
 class RoundTestingTask(Protocol):
@@ -338,6 +346,16 @@ class ExportableTask(Protocol):
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a folder that the model's library can load."""
+
+
+class RehearsingTask(Protocol):
+    """A task that tries its export before a chain is created, and before a site consents to a study."""
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Check that a trained model could be exported and loaded with the same outputs. **Raises** UsageError.
+
+        ``build_task`` can be pickled, and imports the task in another process. It is None for a task without a file.
+        """
 
 
 CAPABILITIES: Mapping[type, tuple[str, ...]] = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -22,7 +22,15 @@ import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
 from flobc.protocol.genesis import TensorKind, place_tensors
-from flobc.task_api.dataset_items import Loader, MapDataset, is_dataset, list_sampled, read_item, split_item
+from flobc.task_api.dataset_items import (
+    Loader,
+    MapDataset,
+    is_dataset,
+    list_sampled,
+    read_item,
+    split_item,
+    validate_complete,
+)
 from flobc.task_api.dataset_seeds import fix_transforms, restoring_defaults
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
@@ -62,14 +70,15 @@ class TensorInfo:
         return prod(self.shape)
 
 
-def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | memoryview) -> bytes:
+def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | memoryview | Iterator[bytes]) -> bytes:
     """Return a tensor's SHA-256 (CHAIN-19).
 
     The hash is computed over dtype and shape in ASCII, such as ``float32[3,4]``, followed by the elements in
-    little-endian order.
+    little-endian order. ``contents`` may come in pieces.
     """
     hasher = hashlib.sha256(f"{dtype}[{','.join(map(str, shape))}]".encode())
-    hasher.update(contents)
+    for piece in contents if isinstance(contents, Iterator) else [contents]:
+        hasher.update(piece)
     return hasher.digest()
 
 
@@ -83,6 +92,7 @@ class ModelInfo:
             reveal which of these occur (`flobc docs leakage`).
         learning_rate: The rate of an optimizer that is part of the model, as in Lightning, or one that suits this
             model. A new chain takes it instead of that of the task's ``default_settings``.
+        files: The name and digest of each file of an exported folder that the chain certifies, such as a tokenizer.
 
     Examples:
         >>> from flobc import ModelInfo, TensorInfo
@@ -94,6 +104,7 @@ class ModelInfo:
     tensors: tuple[TensorInfo, ...]
     embeddings: tuple[str, ...] = ()
     learning_rate: float | None = None
+    files: tuple[tuple[str, bytes], ...] = ()
 
     @cached_property
     def size(self) -> int:
@@ -201,6 +212,7 @@ class DatasetExamples(Examples):
                 f"The data should be Examples or a dataset with numbered items, but is a {type(self.dataset).__name__}"
                 ". Put arrays into flobc.Examples, and read a stream with flobc.collect_examples."
             )
+        validate_complete(self.dataset)
         self.indices = np.array(range(len(dataset)) if self.loader is None else list_sampled(dataset), np.int64)
         self.weights: Any = None if self.loader is None else getattr(self.loader.sampler, "weights", None)
         self.is_held_out = False

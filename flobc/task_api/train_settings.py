@@ -18,7 +18,8 @@ from flobc.protocol.parameter_fields import (
     when,
 )
 
-OptimizerName = Literal["sgd", "adam", "adamw"]
+OptimizerName = Literal["sgd", "adam", "adamw", "own"]
+OWN_OPTIMIZER: OptimizerName = "own"
 Autocast = Literal["none", "bfloat16"]
 Schedule = Literal["constant", "linear", "cosine"]
 BUDGET_NAME = "dp_epsilon"
@@ -30,11 +31,12 @@ class TrainSettings:
     """How a trainer trains locally, for either ``epochs`` passes or ``steps`` batches.
 
     Args:
-        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts anew in each round.
+        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts anew in each round. ``own`` states that the task's
+            code chooses optimizer, rate, schedule and batches, as a script does.
         learning_rate: The local learning rate, above 0.
         momentum: The momentum of ``sgd``.
         batch_size: Examples per step.
-        epochs: Passes over the shard per update. Set it to None if you give ``steps``.
+        epochs: Passes over the shard per update. ``steps`` replaces the default of 1.
         steps: Batches per update.
         proximal_mu: The strength of the pull towards the received model (FedProx, Li et al. 2020, eq. 2).
         weight_decay: ``sgd`` and ``adam`` add it to the gradient, ``adamw`` subtracts it from the weights.
@@ -43,13 +45,15 @@ class TrainSettings:
         warmup_rounds: Rounds of the chain during which the learning rate rises.
         schedule: How the learning rate then falls to 0: ``constant``, ``linear`` or ``cosine``.
         schedule_rounds: The round at which the schedule ends.
+        micro_batch_size: Gradient accumulation: a batch is computed in parts of so many examples; 0 means at once.
+            The step is the same, unless examples affect each other, as with BatchNorm.
         round: The round that trains, from 1. FLoBC sets it.
 
     **Raises** UsageError if a value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
 
     Examples:
         >>> from flobc import TrainSettings
-        >>> settings = TrainSettings(optimizer="adam", learning_rate=0.01, epochs=None, steps=50, warmup_rounds=1)
+        >>> settings = TrainSettings(optimizer="adam", learning_rate=0.01, steps=50, warmup_rounds=1)
         >>> [settings.at_round(height).learning_rate for height in (0, 1)]
         [0.005, 0.01]
     """
@@ -71,6 +75,9 @@ class TrainSettings:
     schedule_rounds: int = declare(
         0, "round at which the schedule ends; by default the last round", read_if=(unless("schedule", "constant"),)
     )
+    micro_batch_size: int = declare(
+        0, "examples computed at once, with gradient accumulation; 0: a batch", read_if=(WITHOUT_NOISE,), is_rare=True
+    )
     round: int = field(default=0, compare=False, repr=False)
     """Number of the round that trains, from 1, or 0 for no particular round. Users cannot set it."""
 
@@ -82,6 +89,8 @@ class TrainSettings:
             )
         convert_parameters(self)
         validate_parameters(self, "training.")
+        if self.steps is not None and self.epochs == 1:
+            object.__setattr__(self, "epochs", None)
         if (self.epochs is None) == (self.steps is None):
             raise UsageError(f"Give either epochs or steps, not epochs={self.epochs} with steps={self.steps}.")
         if self.schedule != "constant" and self.schedule_rounds <= self.warmup_rounds:
@@ -89,6 +98,11 @@ class TrainSettings:
                 f"A {self.schedule} schedule must end after the warm-up: set schedule_rounds above warmup_rounds "
                 f"({self.warmup_rounds}), not to {self.schedule_rounds}."
             )
+
+    @property
+    def fewest_examples(self) -> int:
+        """How many examples a round of ``steps`` reads at least; 0 with ``epochs``. A script's batches are unknown."""
+        return (self.steps or 0) * (1 if self.optimizer == OWN_OPTIMIZER else self.batch_size)
 
     def at_round(self, height: int) -> TrainSettings:
         """Return the settings for training from the model of ``height``, with the learning rate of that round.
@@ -112,6 +126,11 @@ def list_train_settings(settings: TrainSettings) -> dict[str, object]:
 def encode_train_settings(settings: TrainSettings, budget: float = 0.0) -> str:
     """Return the settings and a privacy budget as JSON, the form that a genesis and a plan hold."""
     values = list_train_settings(settings) | ({BUDGET_NAME: budget} if budget else {})
+    if not settings.micro_batch_size:  # so chains without it keep their ids
+        del values["micro_batch_size"]
+    if settings.optimizer == OWN_OPTIMIZER:  # a chain must not state defaults that nothing reads
+        defaults = list_train_settings(TrainSettings())
+        values = {name: value for name, value in values.items() if name == "epochs" or value != defaults.get(name)}
     return json.dumps(values, sort_keys=True, separators=(",", ":"))
 
 

@@ -78,7 +78,8 @@ def write(before="", each=""):
 def with_ranks(python):
     """Return a launcher of two ranks that does not import torch itself."""
     Path("ranks.sh").write_text(
-        f"export MASTER_ADDR=127.0.0.1 WORLD_SIZE=2 LOCAL_WORLD_SIZE=2 GLOO_SOCKET_IFNAME=lo MASTER_PORT={find_free_port()}\n"
+        f"export MASTER_ADDR=127.0.0.1 WORLD_SIZE=2 LOCAL_WORLD_SIZE=2 GLOO_SOCKET_IFNAME=lo "
+        f"MASTER_PORT={find_free_port()}\n"
         f'[ "$FLOBC_SCRIPT_ROLE" = trainer ] && MASTER_PORT={find_free_port()}\n'
         'RANK=1 LOCAL_RANK=1 "$@" &\nRANK=0 LOCAL_RANK=0 "$@"\n'
     )
@@ -92,7 +93,8 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     launcher = python if ranks == 1 else with_ranks(python)
     monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(launcher))
     subprocess.run([*launcher, SCRIPTS / "classifier.py", library], check=True)
-    result = run(task=f"script:{SCRIPTS}/classifier.py {library}", rounds=3, steps=4, **ALONE)
+    result = run(task=f"script:{SCRIPTS}/classifier.py {library}", rounds=3, steps=4, directory="run", **ALONE)
+    assert main(["model", "export", "run", "--out", "model"]) == main(["verify", "model"]) == 0
 
     with safe_open("alone.safetensors", "np") as alone:
         for tensor, start, stop in result.prepared.task.model_info().layout:
@@ -131,6 +133,10 @@ def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python,
         vector = expected
     spec = build_model_spec(single.model_info(), 1024)
     assert double.encode_model(vector, spec) == single.encode_model(vector, spec)
+    for task, folder in ((single, "single"), (double, "double")):
+        task.save_folder(vector, spec, Path(folder))
+    for name in ("adapter_model.safetensors", "adapter_config.json", "model.safetensors"):
+        assert Path("double", name).read_bytes() == Path("single", name).read_bytes()
 
 
 def test_the_example_learns_despite_an_attacker_and_its_export_verifies():
@@ -182,12 +188,28 @@ def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end
         ("model[0].requires_grad_(False)", "model[0].bias.mul_(0.9)", "changes 0.bias, which was frozen"),
         ("model[0].requires_grad_(False).bias.add_(role == 'trainer')", "", "tensor 0.bias in train.py of trainer 0"),
         ("", "if step: optimizer.state[model[0].weight]['slow'] = model[0].weight.data + 0", "own copy.*slow"),
-        ("model[1].phases = torch.rand(8)", "", r"1\.phases"),
     ],
 )
 def test_what_would_give_a_wrong_model_is_refused(before, each, sentence):
     with pytest.raises(UsageError, match=sentence):
         run(task=write(before, each), rounds=2, steps=4, **ALONE)
+
+
+def test_a_random_constant_that_the_export_would_lack_is_named(caplog):
+    run(task=write("model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
+    assert "these are random: 1.phases. Keep" in caplog.text
+
+
+@pytest.mark.gpu
+@pytest.mark.parametrize("site", [0, 1, 2], ids=["DDP", "FSDP2", "Trainer"])
+def test_two_gpus_give_the_update_of_one_cpu(site, open_task, monkeypatch):
+    if pytest.importorskip("torch").cuda.device_count() < 2:
+        pytest.skip("needs two GPUs")
+    single, splits, first = open_task(f"script:{SCRIPTS}/language_model.py {site}")
+    monkeypatch.setenv("FLOBC_LAUNCHER", "torchrun --standalone --nproc-per-node 2")
+    double, _, _ = open_task(f"script:{SCRIPTS}/language_model.py {site} --gpu")
+    expected, found = (task.train(first, splits.train, STEPS, 0).vector - first for task in (single, double))
+    assert np.linalg.norm(found - expected) < 0.01 * np.linalg.norm(expected)
 
 
 def test_ranks_that_train_apart_are_refused(python, monkeypatch):

@@ -25,9 +25,9 @@ from flobc.frameworks.script.messages import FOLDER_VARIABLE, LOCK
 SEED = 0x5C819707
 """No script is likely to choose this seed itself."""
 
-Seeding = Literal["common", "other", "by_parameter"]
-"""Only a run with ``common`` trains. ``other`` shows what depends on that seed. With ``by_parameter``, the first weights
-do not depend on how many random numbers the script has drawn for its data, so every site gets the same ones."""
+Seeding = Literal["common", "by_parameter"]
+"""A run with ``by_parameter`` never trains. Its first weights do not depend on how many random numbers the script has
+drawn for its data, so every site gets the same ones. It also shows which constants are random."""
 
 
 def renew_generators() -> None:
@@ -81,8 +81,10 @@ def main() -> None:
     os.environ[FOLDER_VARIABLE] = folder
     threading.Thread(target=_end_with_node, args=(Path(folder),), daemon=True).start()
     sys.path[:] = [str(Path(sys.argv[0]).parent), *(each for each in sys.path if Path(each) != Path(__file__).parent)]
-    _seed_generators(SEED + (seeding == "other"))
-    if seeding == "by_parameter":
+    if seeding == "common":
+        _seed_generators(SEED)
+    else:
+        _seed_generators(SEED + 1)
         _seed_each_parameter()
     runpy.run_path(sys.argv[0], run_name="__main__")
 

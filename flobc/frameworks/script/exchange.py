@@ -5,7 +5,8 @@ from __future__ import annotations
 import copy
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.model_factory import view_as_floats
 from flobc.frameworks.script.entry import renew_generators
-from flobc.frameworks.script.export import save_file, save_folder
+from flobc.frameworks.script.export import Export
 from flobc.frameworks.script.messages import EXPORT, VECTOR, Description, Reply, Request, choose_pause_s, receive
 from flobc.frameworks.script.ranks import Ranks
 from flobc.frameworks.script.weights import Weights, gather
@@ -89,8 +90,16 @@ class Exchange:
         renew_generators()
         self._weights.store(self._folder / VECTOR, is_trained=False)
         info = self._weights.info
+        self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate)
         self._serve(
-            Description(tensors=info.tensors, embeddings=info.embeddings, examples=loop.examples, metric=self._metric)
+            Description(
+                tensors=info.tensors,
+                embeddings=info.embeddings,
+                files=self._export.digest_files(),
+                constants=self._export.digest_constants(),
+                examples=loop.examples,
+                metric=self._metric,
+            )
         )
 
     def count_step(self) -> None:
@@ -130,7 +139,8 @@ class Exchange:
             if request.steps:
                 self._steps_left = request.steps
                 return
-            answer = self._evaluate() if request.action == "evaluate" else self._save(request)
+            with self._evaluating():
+                answer = self._evaluate() if request.action == "evaluate" else self._save(request)
 
     def _await_request(self) -> Request:
         started_s = time.monotonic()
@@ -152,14 +162,19 @@ class Exchange:
             optimizer.state.update({weight: copy.deepcopy(state) for weight, state in first.items()})
         self._loop.reset_optimizer()
 
-    def _evaluate(self) -> Reply:
+    @contextmanager
+    def _evaluating(self) -> Iterator[None]:
+        """Context manager: leave no trace in the modes of layers or in the default generators."""
         modes = {layer: layer.training for layer in self._loop.module.modules()}
         with own_randomness(_EVALUATION_SEED), torch.no_grad():
             self._loop.module.eval()
-            figures, weight, examples = self._loop.evaluate()
+            yield
         self._loop.module.train()
         for layer, is_training in modes.items():
             layer.training = is_training
+
+    def _evaluate(self) -> Reply:
+        figures, weight, examples = self._loop.evaluate()
         parts = [part for part in self._ranks.gather((name_figures(figures) if weight else {}, weight)) if part[1]]
         if not parts:
             raise UsageError("The script's validation data has no batch; check the data, and drop_last.")
@@ -168,13 +183,10 @@ class Exchange:
         return Reply(figures=means, examples=min(examples, sum(weights)))
 
     def _save(self, request: Request) -> Reply:
-        state = self._weights.gather_state()
         if self._ranks.is_first:
-            (directory := self._folder / EXPORT).mkdir()
-            if request.action == "save_file":
-                save_file(state, directory)
-            else:
-                save_folder(self._loop.module, self._loop.tokenizer, state, directory)
+            (self._folder / EXPORT).mkdir()
+        save = self._export.save_file if request.action == "save_file" else self._export.save_folder
+        save(self._folder / EXPORT)
         return Reply()
 
 

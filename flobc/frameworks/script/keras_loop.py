@@ -9,7 +9,7 @@ import keras
 
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.keras_models import wrap_keras
-from flobc.frameworks.script.counting import count_examples
+from flobc.frameworks.script.batches import count_examples
 from flobc.frameworks.script.exchange import Exchange, Loop
 
 

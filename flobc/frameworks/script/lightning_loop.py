@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Any
 
 from flobc.errors import UsageError
-from flobc.frameworks.script.counting import count_examples
+from flobc.frameworks.script.batches import count_examples
 from flobc.frameworks.script.exchange import Exchange, Loop
 
 

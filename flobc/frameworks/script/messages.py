@@ -41,12 +41,16 @@ class Description(Message):
     Attributes:
         tensors: Those of ``ModelInfo``.
         embeddings: Those of ``ModelInfo``.
+        files: Those of ``ModelInfo``.
+        constants: The digest of each array that the model uses, but its export would lack.
         examples: The number of training examples.
         metric: The metric that the script names, if any.
     """
 
     tensors: tuple[TensorInfo, ...]
     embeddings: tuple[str, ...]
+    files: tuple[tuple[str, bytes], ...]
+    constants: dict[str, str]
     examples: int
     metric: ChainMetric | None
 

@@ -15,6 +15,7 @@ import re
 import shlex
 import shutil
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -32,9 +33,10 @@ from flobc.frameworks.script.process import ScriptEndedError, ScriptProcess
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
 from flobc.task_api.capabilities import Suggestions
+from flobc.task_api.model_files import describe_other_file, find_other_file
 from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
-from flobc.task_api.train_settings import TrainSettings, list_train_settings
+from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
 from flobc.user_code.importing import collect
 
 logger = logging.getLogger(__name__)
@@ -42,6 +44,8 @@ logger = logging.getLogger(__name__)
 _ROLES = ("trainer", "validator")
 _STEPS = 20
 """Few enough for a short script to last several rounds, and enough that an update is no plain gradient."""
+_MOVE = 0.02
+"""A new adapter has no effect, so a rehearsal moves the weights about as far as a fine-tuning does."""
 _NO_LOOP = "it ended before a loop that was given to flobc.federate began"
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
@@ -66,8 +70,7 @@ class _Node:
 class ScriptTask:
     """A script that calls ``flobc.federate``, with its arguments (`flobc docs scripts`). **Raises** UsageError."""
 
-    # A rule of consent that counts the examples of an update can rely on only one in each step.
-    default_settings = TrainSettings(epochs=None, steps=_STEPS, batch_size=1)
+    default_settings = TrainSettings(OWN_OPTIMIZER, steps=_STEPS)
     has_own_loop = True
 
     def __init__(self, script: Path, arguments: Sequence[str]) -> None:
@@ -88,6 +91,7 @@ class ScriptTask:
         self._own = ("validator", 0)
         self._description: Description | None = None
         self._first: Vector | None = None
+        self._by_parameter: tuple[Description, Vector] | None = None
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return few nodes, because each is a process with its own model. Of the training, only ``steps`` applies."""
@@ -123,7 +127,7 @@ class ScriptTask:
         self._source = source
         self._count = partitions
         self._has_partitions = True
-        self._description = None
+        self._description = self._by_parameter = None
         numbers = range(partitions)
         train, validation = (Examples(np.array([(role, n) for n in numbers]), np.array(numbers)) for role in (0, 1))
         return Splits(train, validation, validation)
@@ -148,7 +152,7 @@ class ScriptTask:
     def model_info(self) -> ModelInfo:
         """Return the tensors that the script has when its loop begins. **Raises** DataError if it stops before."""
         description = self._describe()
-        return ModelInfo(description.tensors, description.embeddings)
+        return ModelInfo(description.tensors, description.embeddings, files=description.files)
 
     def initial_vector(self, seed: int) -> Vector:
         """Return the weights with which the script begins its loop. **Shapes**: (D,).
@@ -157,17 +161,33 @@ class ScriptTask:
         """
         if self._has_partitions and not self._is_service:
             return self._read_first().copy()
-        return self._start_once("by_parameter")[1]
+        return self._seed_by_parameter()[1].copy()
 
     def _read_first(self) -> Vector:
         self._describe()
         assert self._first is not None
         return self._first
 
-    def _start_once(self, seeding: Seeding) -> tuple[Description, Vector]:
-        self.close()  # a device may have no room for a second model
-        with closing(self._launch(_Node(*self._own), seeding)) as process:
-            return process.wait_for(Description, _NO_LOOP), process.read_vector()
+    def _seed_by_parameter(self) -> tuple[Description, Vector]:
+        if self._by_parameter is None:
+            self.close()  # a device may have no room for a second model
+            with closing(self._launch(_Node(*self._own), "by_parameter")) as process:
+                self._by_parameter = process.wait_for(Description, _NO_LOOP), process.read_vector()
+        return self._by_parameter
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Export a model with moved weights, and warn of random constants that no file holds. **Raises** UsageError."""
+        ours = self._describe().constants
+        if names := [name for name in ours if self._seed_by_parameter()[0].constants.get(name) != ours[name]]:
+            logger.warning(
+                "An export of %s will be incomplete, and sites may compute with different models, because these are "
+                "random: %s. Keep them in the state dict with register_buffer.",
+                *(self.name, ", ".join(names[:4])),
+            )
+        first = self._read_first()
+        noise = _MOVE * np.random.default_rng(0).random(len(first), np.float32)
+        with tempfile.TemporaryDirectory() as folder:
+            self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
 
     def get_chain_metric(self) -> ChainMetric | None:
         """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""
@@ -234,6 +254,8 @@ class ScriptTask:
         """Write the model in the format of its library."""
         request = Request(action="save_folder")
         self._save(request, vector, model, lambda out: shutil.copytree(out, directory, dirs_exist_ok=True))
+        if (name := find_other_file(directory, model)) is not None:
+            raise UsageError(describe_other_file(name))
 
     def _save(self, request: Request, vector: Vector, model: ModelSpec, take: Callable[[Path], Any]) -> Any:
         if name := _find_difference(build_model_spec(self.model_info(), model.chunk_size).tensors, model.tensors):

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import UsageError
-from flobc.frameworks.script.counting import count_batch, count_examples
+from flobc.frameworks.script.batches import count_batch, count_examples, move_batch
 from flobc.frameworks.script.exchange import Exchange, Loop, unwrap_optimizer
 from flobc.frameworks.script.weights import unwrap
 
@@ -58,7 +58,7 @@ def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, fl
 
 def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, batch: Any) -> dict[str, Tensor]:
     """Return the loss of a batch, and its accuracy if each example has one class."""
-    batch = _move(batch, next(model.parameters()).device)
+    batch = move_batch(batch, next(model.parameters()).device)
     value = None
     if loss is None and isinstance(batch, Mapping):
         outputs, labels = model(**batch), batch.get("labels")
@@ -79,11 +79,3 @@ def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, 
     if is_flat and scores.shape[1] > 1 and not labels.is_floating_point():
         figures["accuracy"] = (scores.argmax(1) == labels.to(scores.device))[labels >= 0].float().mean()
     return figures
-
-
-def _move(batch: Any, device: torch.device) -> Any:
-    if isinstance(batch, Mapping):
-        return {name: _move(value, device) for name, value in batch.items()}
-    if isinstance(batch, tuple | list):
-        return [_move(value, device) for value in batch]
-    return batch.to(device) if hasattr(batch, "to") else batch

@@ -8,7 +8,7 @@ from typing import Any
 from transformers import TrainerCallback
 
 from flobc.errors import UsageError
-from flobc.frameworks.script.counting import count_examples
+from flobc.frameworks.script.batches import count_examples
 from flobc.frameworks.script.exchange import Exchange, Loop
 
 

@@ -38,7 +38,8 @@ def _is_wrapper(module: nn.Module) -> bool:
     return isinstance(module, _REPLICATING) or type(module).__name__ == "OptimizedModule"
 
 
-def _is_sharded(tensor: Tensor) -> bool:
+def is_sharded(tensor: Tensor) -> bool:
+    """Return whether each rank has only a part of the tensor."""
     return isinstance(tensor, getattr(sys.modules.get("torch.distributed.tensor"), "DTensor", ()))
 
 
@@ -46,14 +47,14 @@ def gather(tensor: Any) -> Tensor:
     """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
     part = tensor.detach()
     # An offloaded shard must first return to the device on which the ranks communicate.
-    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if _is_sharded(part) else part
+    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_sharded(part) else part
     return whole.cpu()
 
 
 def _assign(tensor: Any, values: Tensor) -> None:
     if tensor.is_complex():
         values = torch.view_as_complex(values)
-    if _is_sharded(tensor):
+    if is_sharded(tensor):
         distribute = sys.modules["torch.distributed.tensor"].distribute_tensor
         values = distribute(values, tensor.device_mesh, tensor.placements, src_data_rank=None)
     tensor.copy_(values)
@@ -85,7 +86,7 @@ class Weights:
         state = self._list()
         buffers = {id(buffer) for buffer in self._module.buffers()}
         for name, tensor in state.items():
-            kind: TensorKind = "train" if tensor.requires_grad else "frozen"
+            kind: TensorKind = "train" if tensor.requires_grad and id(tensor) not in buffers else "frozen"
             if id(tensor) in buffers and tensor.is_floating_point() and gather(tensor).isfinite().all():
                 kind = "variance" if name.endswith("running_var") else "buffer"
             elif id(tensor) in buffers:  # a script that resumes from its checkpoint has counted batches before
@@ -163,7 +164,9 @@ class Weights:
 
     def gather_state(self) -> dict[str, Tensor]:
         """Return the whole state dict on the first rank's CPU, and nothing on other ranks. Tied tensors stay tied."""
-        state = self._list() | self._local
+        state = self._list()
+        for name, first in self._local.items():  # in place, because a library saves the module itself
+            _assign(state[name], view_as_floats(first))
         whole = {}
         for key, tensor in {id(tensor): tensor for tensor in state.values()}.items():
             values = gather(tensor)

@@ -28,7 +28,7 @@ from flobc.errors import DataError, FlobcError, describe_origin
 from flobc.frameworks.pytorch.device import set_device
 from flobc.host.process_memory import collecting_rarely
 from flobc.preparation.data_shards import find_source
-from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
+from flobc.preparation.genesis_builder import compute_first_model, rehearse_export, validate_same_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.encoding import decode
 from flobc.results.figures import SiteFigures
@@ -38,8 +38,8 @@ from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.proposals import SCHEMA, find_options
 from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
-from flobc.task_api.calls import assign_node, closing_task
-from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, StatefulTask, has_capability
+from flobc.task_api.calls import assign_node, closing_task, keeps_state
+from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Splits, Task, Vector
 from flobc.task_api.train_settings import decode_train_settings
@@ -174,6 +174,8 @@ class Job:
         splits = self._splits
         with self._examining("training"):
             validate_same_model(task, self._genesis)
+            source = find_source(self.find_data(TRAIN), self._proposal.seed)
+            rehearse_export(task, self._genesis.task, self._genesis.model, source)
         with self._examining("model"):
             first = self._first
         if (
@@ -202,7 +204,7 @@ class Job:
             require_gradients(self.task)
         settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
         batch = self._splits.train[: settings.batch_size]
-        if has_capability(self.task, StatefulTask):
+        if keeps_state(self.task):
             result, _ = self.task.train_with_state(first, batch, settings, 0, b"")
         else:
             result = self.task.train(first, batch, settings, 0)

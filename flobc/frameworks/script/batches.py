@@ -1,4 +1,4 @@
-"""Counts the examples in what a script gives to its library."""
+"""Counts the examples in what a script gives to its library, and moves its batches."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from numbers import Integral
 from typing import Any
 
+import torch
 from torch.utils.data import SubsetRandomSampler
 
 from flobc.errors import UsageError
@@ -43,3 +44,12 @@ def count_batch(batch: Any) -> int:
     if isinstance(batch, Mapping | tuple | list):
         return next(filter(None, map(count_batch, batch.values() if isinstance(batch, Mapping) else batch)), 0)
     return len(batch) if getattr(batch, "ndim", 0) else 0
+
+
+def move_batch(batch: Any, device: torch.device) -> Any:
+    """Return a batch with all its tensors on ``device``. Tuples become lists."""
+    if isinstance(batch, Mapping):
+        return {name: move_batch(value, device) for name, value in batch.items()}
+    if isinstance(batch, tuple | list):
+        return [move_batch(value, device) for value in batch]
+    return batch.to(device) if hasattr(batch, "to") else batch

@@ -1,0 +1,281 @@
+"""Tune a pretrained language model on a person's own chats, and let an exported one answer."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+
+from flobc.data.chats import CHATS, Chat
+from flobc.data.loader import build_data_options, build_splits, describe_left_out, load_own
+from flobc.data.task_uri import ALL_WEIGHTS, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
+from flobc.errors import DataError, UsageError
+from flobc.extras import require_extras
+from flobc.frameworks.chat_templates import encode_chats, encode_question
+from flobc.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
+from flobc.frameworks.pytorch.batches import Batch, load_batch
+from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.frameworks.pytorch.device import get_device
+from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
+from flobc.frameworks.pytorch.model_factory import read_vector
+from flobc.frameworks.pytorch.model_probe import ModelTraits
+from flobc.frameworks.pytorch.nested_labels import require_tensor
+from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
+from flobc.frameworks.pytorch.placement import find_device
+from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.task_api.model_files import ADAPTER_CONFIG
+from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
+from flobc.tasks.export_files import read_exported_encoding
+from flobc.tasks.own_data import DataTask, add_encoding
+from flobc.tasks.pretrained import PretrainedModel
+
+logger = logging.getLogger(__name__)
+
+_BATCH_SIZE = 8
+"""The default of trl."""
+_STEPS = 20
+"""With fewer, a round spends more time on scoring than on training."""
+_KEPT = "logits_to_keep"
+_NEW_TOKENS = 256
+"""An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
+
+Sums = tuple[int, float, int]
+"""Of the answers in one chat: the number of tokens, the sum of their losses, and how many are predicted."""
+
+
+class ChatTask(DataTask):
+    """The task ``data:chats.jsonl?model=OWNER/NAME``. Its model does not depend on the data."""
+
+    def __init__(self, options: TaskUri) -> None:
+        super().__init__(options)
+        self._tuning = parse_tuning(options.tune)
+        settings = FINE_TUNING if self._tuning.method == ALL_WEIGHTS else ADAPTER_TUNING
+        self.default_settings = replace(
+            settings,
+            batch_size=_BATCH_SIZE,
+            steps=_STEPS,
+            warmup_rounds=0,
+            micro_batch_size=self._tuning.micro_batch_size,
+        )
+        self._objective = OBJECTIVES["model"]
+        self._checkpoint: Checkpoint | None = None
+        self._skips_prompts = False
+        self._scored: tuple[bytes, dict[str, Sums]] = (b"", {})
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """Return the name of the model, and how it is tuned."""
+        own = {"format": CHATS, "model": self._options.model, "tune": self._options.tune or TUNINGS[0]}
+        return self._find_known(self._source) or own
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return a new adapter for this seed, without loading the base again. **Shapes**: (D,)."""
+        if self._options.start_from:
+            return super().initial_vector(seed)
+        info = self.model_info()
+        module: Any = self._factory.build(seed=0)
+        with own_randomness(seed):
+            for layer in module.modules():
+                if hasattr(layer, "reset_lora_parameters"):
+                    layer.lora_A.cpu()  # a GPU draws other numbers, but all parties need the same
+                    layer.reset_lora_parameters("default", init_lora_weights=True)
+        return read_vector(module, info)
+
+    def get_chain_metric(self) -> ChainMetric:
+        """Return the accuracy: the share of the answers' tokens that the model predicts."""
+        return ACCURACY
+
+    def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
+        """Return the loss and the accuracy of the answers' tokens. **Shapes**: ``vector`` (D,).
+
+        Each chat is computed by itself, and only once for the last model. The results by site and their bootstrap ask
+        for the same chats dozens of times.
+        """
+        digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
+        scored = self._scored
+        self._scored = scored = scored if scored[0] == digest else (digest, {})
+        known = scored[1]
+        keys = [examples[row : row + 1].digest() for row in range(len(examples))]
+        if missing := {key: row for row, key in enumerate(keys) if key not in known}:
+            with self._explained(examples):
+                module = self._replica(vector, examples, seed=0).module.eval()
+                new = examples[np.array([*missing.values()])]
+                known.update(zip(missing, _score_each(module, new, skips_prompts=self._skips_prompts), strict=True))
+        evaluation = _summarise([known[key] for key in keys])
+        return evaluation, evaluation.accuracy
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return the results of :meth:`evaluate_with_metric` by name."""
+        evaluation, accuracy = self.evaluate_with_metric(vector, examples, ACCURACY.name)
+        return {"loss": evaluation.loss, "accuracy": accuracy}
+
+    def predict_outcomes(self, vector: Vector, examples: Examples) -> None:
+        """Return None, because an answer is no single outcome."""
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return nothing. Any language model is better than a constant token, so comparing is not worth a pass."""
+        return ()
+
+    def _get_pretrained(self, source: DataSource) -> PretrainedModel:
+        pretrained = self._find_pretrained(source)
+        assert pretrained is not None  # the task's name requires one
+        return pretrained
+
+    def _find_tokenizer(self) -> Any:
+        return self._get_pretrained(self._source).chat_tokenizer
+
+    def _load_splits(self, source: DataSource) -> Splits:
+        path = resolve(self._options.path, source.directory)
+        data = load_own(path, build_data_options(self._options, source.directory))
+        if data.encoding["format"] != CHATS:
+            raise DataError(f"{path} holds no chats, but the model learns from them; give it .jsonl files.")
+        pretrained = self._get_pretrained(source)
+        splits = data.splits
+        parts = (splits.train, splits.validation, splits.test)
+        chats = [data.chats[index] for part in parts for index in np.asarray(part.features)]
+        encoded = encode_chats(pretrained.chat_tokenizer, chats, _limit_length(self._tuning, pretrained.config))
+        if not self._notes:  # a task may load its data several times
+            for warning in (*describe_left_out(path), *encoded.warnings):
+                logger.warning("%s", warning)
+        self._notes = (*data.notes, *self._describe_sampling(splits))
+        owners = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
+        rows = [np.flatnonzero(owners == number) for number in range(len(parts))]
+        names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
+        groups = None if splits.groups is None else np.concatenate(names)[encoded.kept]
+        return build_splits([encoded.examples[each] for each in rows], rows, groups)
+
+    def _load_few(self) -> Examples:
+        """Return made-up tokens for the export's check, which would take minutes with long chats and a large model."""
+        tokens = np.arange(1, 9).reshape(2, 4)
+        return Examples({"input_ids": tokens, "attention_mask": np.ones_like(tokens)}, tokens)
+
+    def _probe(self, few: Examples) -> ModelTraits:
+        """Return the traits without trial passes. ``remembers`` makes the first training check them."""
+        config = self._get_pretrained(self._source).config.get_text_config().to_dict()
+        draws = any(value for name, value in config.items() if "drop" in name)
+        return ModelTraits(
+            draws_training=draws, draws_evaluation=False, recomputes=False, remembers=True, moving=frozenset()
+        )
+
+    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
+        return (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
+
+    def _build_module(self) -> nn.Module:
+        tuning = self._tuning
+        if self._checkpoint is None:
+            options = _choose_precision(tuning.base)
+            self._checkpoint = self._get_pretrained(self._source).open_checkpoint("CausalLM", options)
+        module: Any
+        module, drawn = self._checkpoint.load_model()
+        if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
+            raise UsageError(f"{self._options.model} is no complete model that writes text; choose one for chats.")
+        self._skips_prompts = _KEPT in inspect.signature(module.forward).parameters
+        if tuning.method != ALL_WEIGHTS:
+            lora = import_library("peft").LoraConfig(
+                task_type="CAUSAL_LM", r=tuning.rank, lora_alpha=2 * tuning.rank, target_modules="all-linear"
+            )
+            module = add_adapter(module, lora, drawn)
+        if self._skips_prompts:
+            module.register_forward_pre_hook(_keep_labelled_logits, with_kwargs=True)
+        return add_encoding(module, self.get_encoding())
+
+
+def _limit_length(tuning: Tuning, config: Any) -> int:
+    return min(tuning.max_length, getattr(config, "max_position_embeddings", None) or tuning.max_length)
+
+
+def _trim(batch: Batch, *, skips_prompts: bool) -> Batch:
+    """Remove the padding that all chats have, and with ``skips_prompts`` the labels before the first answer."""
+    length = int(batch.inputs["attention_mask"].sum(1).max())
+    inputs = {name: tensor[:, :length].long() for name, tensor in batch.inputs.items()}
+    labels = require_tensor(batch.labels)
+    start = int((labels[:, 1:] != IGNORED).any(0).int().argmax()) if skips_prompts else 0
+    return Batch(inputs, labels[:, start:length].contiguous())
+
+
+def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Compute logits only for the last positions, which have labels. They take a fifth of a small model's time."""
+    labels = inputs.get("labels")
+    return arguments, inputs if labels is None else {_KEPT: labels.shape[1], "use_cache": False, **inputs}
+
+
+def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
+    found = []
+    for chat in load_batch(examples, find_device(module), None).split(1):
+        batch = _trim(chat, skips_prompts=skips_prompts)
+        labels = require_tensor(batch.labels)[0, 1:]
+        with torch.no_grad():
+            scores = batch.feed(module, feeds_labels=True).logits[0, :-1][labels != IGNORED].float()
+        labels = labels[labels != IGNORED]
+        loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
+        found.append((len(labels), float(loss), int((scores.argmax(1) == labels).sum())))
+    return found
+
+
+def _summarise(chats: Sequence[Sums]) -> Evaluation:
+    if not chats:
+        raise DataError("There are no chats to score on; check the shard.")
+    tokens, loss, predicted = np.sum(chats, axis=0).tolist()
+    return Evaluation(loss / tokens, predicted / tokens, len(chats))
+
+
+def _choose_precision(base: str) -> dict[str, Any]:
+    """Return the options of ``from_pretrained`` for a base of this precision."""
+    if base != "4bit":
+        return {"dtype": getattr(torch, base)}
+    require_extras("quantization")
+    computing = torch.float32 if get_device().type == "cpu" else torch.bfloat16
+    config = import_library("transformers").BitsAndBytesConfig(
+        load_in_4bit=True, bnb_4bit_quant_type="nf4", bnb_4bit_compute_dtype=computing
+    )
+    return {"dtype": torch.float32, "quantization_config": config}
+
+
+class ExportedChatModel:
+    """The exported folder of a chat model, on the base that it names. **Raises** UsageError if it cannot be loaded."""
+
+    def __init__(self, folder: Path) -> None:
+        if not folder.is_dir():
+            raise UsageError(f"{folder.name} has no tokenizer; export a folder, with an --out without extension.")
+        self._tuning = parse_tuning(read_exported_encoding(folder)["tune"])
+        self._tokenizer = load_tokenizer(str(folder))
+        loader = import_library("transformers").AutoModelForCausalLM
+        if (folder / ADAPTER_CONFIG).exists():
+            loader = import_library("peft").AutoPeftModelForCausalLM
+        self._module = load_files(loader, str(folder), **_choose_precision(self._tuning.base)).eval()
+
+    def answer(self, chat: Chat) -> str:
+        """Return the answer to a chat's last question, always with the most likely next token."""
+        asked = torch.tensor([encode_question(self._tokenizer, chat)], device=self._module.device)
+        length = asked.shape[1]
+        room = min(_NEW_TOKENS, getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS) - length)
+        if room <= 0:
+            raise DataError(f"A question has {length} tokens, which leaves the model no room to answer; shorten it.")
+        known = self._module.generation_config.eos_token_id
+        ends = [each for each in (*np.ravel(known).tolist(), self._tokenizer.eos_token_id) if each is not None]
+        with quietly():
+            tokens = self._module.generate(
+                input_ids=asked,
+                attention_mask=torch.ones_like(asked),
+                max_new_tokens=room,
+                do_sample=False,
+                eos_token_id=ends,
+            )[0, length:].tolist()
+        if tokens[-1] not in ends:
+            logger.warning("An answer is cut after %d tokens, because the model did not end it.", room)
+        return str(self._tokenizer.decode(tokens, skip_special_tokens=True)).strip()
+
+    def measure(self, chats: Sequence[Chat]) -> dict[str, float]:
+        """Return the number of examples, and the loss and accuracy of their answers' tokens."""
+        encoded = encode_chats(self._tokenizer, chats, _limit_length(self._tuning, self._module.config))
+        for warning in encoded.warnings:
+            logger.warning("%s", warning)
+        found = _summarise(_score_each(self._module, encoded.examples))
+        return {"examples": found.examples, "loss": found.loss, "accuracy": found.accuracy}
