@@ -141,7 +141,7 @@ def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python,
 
 def test_the_example_learns_despite_an_attacker_and_its_export_verifies():
     name = f"script:{EXAMPLE} --site {{index}} --sites {{count}}"
-    result = run(task=name, trainers=4, rounds=6, attack="sign_flip:trainers=3", directory="run")
+    result = run(task=name, trainers=4, rounds=6, attack="3=sign_flip", directory="run")
 
     assert result.test_accuracy > 0.88
     assert result.trust[3] < min(result.trust[index] for index in range(3)) / 2
@@ -225,7 +225,7 @@ def test_ranks_that_train_apart_are_refused(python, monkeypatch):
         ({"dp_epsilon": 3}, "differential privacy"),
         ({"learning_rate": 0.5}, "--learning-rate has no effect"),
         ({"epochs": 2}, "--steps"),
-        ({"attack": "label_flip:trainers=1"}, "its data itself"),
+        ({"attack": "1=label_flip"}, "its data itself"),
         ({"task": "train.py"}, "name it as script:train.py"),
         ({"task": "script:torchrun train.py"}, "FLOBC_LAUNCHER"),
     ],

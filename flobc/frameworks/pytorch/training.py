@@ -24,6 +24,7 @@ from flobc.frameworks.pytorch.objectives import Objective
 from flobc.frameworks.pytorch.predictions import count_correct
 from flobc.frameworks.pytorch.single_examples import Answered, join_single_examples
 from flobc.task_api.task import TrainSettings
+from flobc.task_api.train_settings import OWN_OPTIMIZER
 
 Keep = Callable[[Any, Labels], None]
 """A function that gets a model's output for a batch, and the labels."""
@@ -89,6 +90,8 @@ Optimizer = Sgd | Adam
 
 def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> Optimizer:
     """Return a new optimizer for tensors and their gradients, which have the same shapes."""
+    if settings.optimizer == OWN_OPTIMIZER:
+        raise UsageError("The task states its own optimizer, but has no loop of its own; choose sgd, adam or adamw.")
     kind = Sgd if settings.optimizer == "sgd" else Adam
     return kind(parameters, gradients, settings)
 

@@ -35,11 +35,11 @@ def renew_generators() -> None:
     import torch  # noqa: PLC0415 - a node imports this module, and needs no torch
 
     is_torch_ours = torch.initial_seed() == SEED
-    is_numpy_ours = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED
+    is_numpy_ours = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED  # type: ignore[attr-defined]
     if is_torch_ours:
         torch.seed()
     if is_numpy_ours:
-        np.random.set_bit_generator(np.random.MT19937())
+        np.random.set_bit_generator(np.random.MT19937())  # type: ignore[attr-defined]
     if is_torch_ours and is_numpy_ours:  # Python's generator does not remember its seed
         random.seed()
 
@@ -48,7 +48,7 @@ def _seed_generators(seed: int) -> None:
     import torch  # noqa: PLC0415 - as above
 
     random.seed(seed)
-    np.random.set_bit_generator(np.random.MT19937(seed))
+    np.random.set_bit_generator(np.random.MT19937(seed))  # type: ignore[attr-defined]
     torch.manual_seed(seed)
 
 

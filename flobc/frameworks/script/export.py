@@ -41,7 +41,7 @@ class Export:
         return digest_files(self._build_empty() if self._is_sharded else self._module, self._tokenizer)
 
     def digest_constants(self) -> dict[str, str]:
-        """Return a digest of each array that the model's file would lack. A library's own format is checked otherwise."""
+        """Return a digest of each array that the state dict lacks. A library's own format has its own check."""
         if is_of_transformers(self._module) or isinstance(self._module, KerasModule):
             return {}
         arrays = {name: value for name, value in list_constants(self._module).items() if _has_array(value)}
@@ -72,7 +72,7 @@ class Export:
             module.load_state_dict(state, assign=True)
         try:
             saved = save_model(module, directory, self._tokenizer)
-            check_folder(saved, lambda loaded: loaded(**move_batch(inputs, loaded.device)), expected)
+            check_folder(saved, lambda loaded: loaded(**move_batch(inputs, next(loaded.parameters()).device)), expected)
         except UsageError as error:
             raise UsageError(f"The model cannot be exported: {error}; change the model or its adapter.") from error
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-import keras
+import keras  # type: ignore[import-untyped]
 
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.keras_models import wrap_keras

@@ -60,6 +60,7 @@ def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, 
     """Return the loss of a batch, and its accuracy if each example has one class."""
     batch = move_batch(batch, next(model.parameters()).device)
     value = None
+    labels: Any
     if loss is None and isinstance(batch, Mapping):
         outputs, labels = model(**batch), batch.get("labels")
         value = outputs.get("loss") if isinstance(outputs, Mapping) else None
@@ -74,7 +75,7 @@ def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, 
             "loss=FUNCTION; for other batches, evaluate=FUNCTION (`flobc docs scripts`)."
         )
     figures = {"loss": value.mean()}
-    scores = outputs.get("logits") if isinstance(outputs, Mapping) else outputs
+    scores: Any = outputs.get("logits") if isinstance(outputs, Mapping) else outputs
     is_flat = isinstance(scores, Tensor) and isinstance(labels, Tensor) and (scores.dim(), labels.dim()) == (2, 1)
     if is_flat and scores.shape[1] > 1 and not labels.is_floating_point():
         figures["accuracy"] = (scores.argmax(1) == labels.to(scores.device))[labels >= 0].float().mean()
