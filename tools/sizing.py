@@ -303,10 +303,10 @@ LARGE = """
 A chain trains at most **{limit:,} weights**, which are {limit_gib} GiB in float32. A larger model is refused before its
 chain is made. Frozen weights do not count, so use an adapter such as LoRA.
 
-All figures in this table are **estimates** from the formulas above, for four sites. We have run no model of these sizes,
+These figures are **estimates** from the formulas above, for four sites. We have run no model of these sizes,
 and no GPU. Activations come on top.
 
-| model | trained weights | trainer's memory | validator's memory | ledger's memory | GPU of each trainer and validator |
+| model | trained weights | trainer's memory | validator's memory | ledger's memory | GPU of a trainer or validator |
 |---|---|---|---|---|---|
 {rows}
 

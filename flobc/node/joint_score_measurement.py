@@ -34,10 +34,10 @@ from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
 from flobc.protocol.roles.duty_types import Assess
 from flobc.task_api.calls import evaluate_many, train_many
-from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
+from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, ProcessTask, has_capability
 from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
 from flobc.task_api.train_settings import decode_train_settings
-from flobc.task_api.validation_budget import get_sample_size, sample_evenly
+from flobc.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
@@ -101,6 +101,8 @@ class References:
         is_private = engine.genesis.params.privacy.noise
         settings = engine.task.default_settings if is_private else decode_train_settings(training)
         settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
+        if has_capability(engine.task, ProcessTask) and settings.steps:
+            settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
         try:
             if self._budget is not None:
                 sample = sample_evenly(self._shard, min(self._budget, REFERENCE_EXAMPLES), seed)

@@ -19,6 +19,7 @@ The codec ``auto`` needs the model's size, which may need data. So ``fit_to_mode
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -47,7 +48,7 @@ from flobc.task_api.capabilities import (
     validate_capabilities,
 )
 from flobc.task_api.task import Task
-from flobc.task_api.train_settings import TrainSettings, decode_train_settings
+from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, decode_train_settings, encode_train_settings
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code, warn_of_other_versions
 from flobc.text.did_you_mean import suggest
@@ -379,6 +380,8 @@ def _validate_numbers(known_to_differ: str, trainers: int) -> None:
 
 
 def _validate_training(values: Given, asked: Given) -> None:
+    if asked.get("optimizer") == OWN_OPTIMIZER:
+        raise ParameterError("optimizer", "Only a task can say that it has its own optimizer; leave --optimizer out.")
     if all(name in asked for name in _LENGTHS):
         raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
     if values["dp_noise_multiplier"]:
@@ -604,6 +607,9 @@ def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> Reso
 def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> list[dict[str, str]]:
     """Return ``parameter``, ``value`` and ``source`` of each parameter that is read with these settings."""
     values = _Values(settings).by_name
+    if settings.training.optimizer == OWN_OPTIMIZER:
+        stated = json.loads(encode_train_settings(settings.training))
+        values |= {name: None for name, item in PARAMETERS.items() if item.group == TRAINING and name not in stated}
     return [
         {"parameter": name, "value": item.show(values[name]), "source": settings.sources.get(name, DEFAULT)}
         for name, item in PARAMETERS.items()

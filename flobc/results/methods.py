@@ -15,7 +15,7 @@ from flobc.protocol.blocks import Block, Reason
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
-from flobc.task_api.train_settings import decode_budget, decode_train_settings
+from flobc.task_api.train_settings import OWN_OPTIMIZER, decode_budget, decode_train_settings
 from flobc.text.formatting import show_count
 
 _MODELS = {
@@ -191,9 +191,12 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
         )
     rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
     step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
+    how = "with the optimizer and schedule of the study's own code"
+    if training.optimizer != OWN_OPTIMIZER:
+        how = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
+        how += f"{training.schedule} schedule{batches}"
     return [
-        f"In a round, each site trained for {length} ({_OPTIMIZERS[training.optimizer]}, learning rate "
-        f"{training.learning_rate:g}, {training.schedule} schedule{batches}).",
+        f"In a round, each site trained for {length} ({how}).",
         _SCORINGS[params.scoring.mode],
         f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
         "each round.",

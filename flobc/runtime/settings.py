@@ -94,6 +94,9 @@ class LearnerSettings(ServiceSettings):
         pattern=DEVICE_PATTERN,
         description="device for training and scoring: cpu, cuda or cuda:N; auto uses a GPU if there is one",
     )
+    launcher: str = Field(
+        default="", description="command that starts a script, such as torchrun --standalone --nproc-per-node 4"
+    )
     rounds: int = Field(default=0, description="stop training and voting at the block of this height; 0: never", ge=0)
     keep_updates: bool = Field(
         default=False, description="let Kafka keep settled updates, so that old models can be recomputed"

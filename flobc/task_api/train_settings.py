@@ -18,7 +18,8 @@ from flobc.protocol.parameter_fields import (
     when,
 )
 
-OptimizerName = Literal["sgd", "adam", "adamw"]
+OptimizerName = Literal["sgd", "adam", "adamw", "own"]
+OWN_OPTIMIZER: OptimizerName = "own"
 Autocast = Literal["none", "bfloat16"]
 Schedule = Literal["constant", "linear", "cosine"]
 BUDGET_NAME = "dp_epsilon"
@@ -30,7 +31,8 @@ class TrainSettings:
     """How a trainer trains locally, for either ``epochs`` passes or ``steps`` batches.
 
     Args:
-        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts anew in each round.
+        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts anew in each round. ``own`` states that the task's
+            code chooses optimizer, rate, schedule and batches, as a script does.
         learning_rate: The local learning rate, above 0.
         momentum: The momentum of ``sgd``.
         batch_size: Examples per step.
@@ -100,6 +102,11 @@ class TrainSettings:
                 f"({self.warmup_rounds}), not to {self.schedule_rounds}."
             )
 
+    @property
+    def fewest_examples(self) -> int:
+        """How many examples a round of ``steps`` reads at least; 0 with ``epochs``. A script's batches are unknown."""
+        return (self.steps or 0) * (1 if self.optimizer == OWN_OPTIMIZER else self.batch_size)
+
     def at_round(self, height: int) -> TrainSettings:
         """Return the settings for training from the model of ``height``, with the learning rate of that round.
 
@@ -125,6 +132,9 @@ def encode_train_settings(settings: TrainSettings, budget: float = 0.0) -> str:
     for name in ("micro_batch_size", "validation_examples"):
         if not values[name]:  # so chains without it keep their ids
             del values[name]
+    if settings.optimizer == OWN_OPTIMIZER:  # a chain must not state defaults that nothing reads
+        defaults = list_train_settings(TrainSettings())
+        values = {name: value for name, value in values.items() if name == "epochs" or value != defaults.get(name)}
     return json.dumps(values, sort_keys=True, separators=(",", ":"))
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 
 from flobc.protocol.genesis import Genesis
@@ -16,8 +18,10 @@ _TRAINED_PER_SAMPLED = 8
 """A sampled example costs up to 3.5 trained ones in the first round, and 1.5 later. This keeps both below a half."""
 _SAMPLE_FOR_EPOCHS = 64
 """A validator does not know the trainers' shards. This is the share of one with about 500 examples."""
-_FEWEST_STEPS = 4
-"""A warm-up may waste the first step, and the others cover the smallest sample in batches of 8."""
+_UNKNOWN_BATCH = 8
+"""A script's step counts as so many examples, the default of transformers."""
+_FEWEST_STEPS = 1 + SMALLEST_SAMPLE // _UNKNOWN_BATCH
+"""A warm-up may waste the first step."""
 
 
 def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bool = False) -> int | None:
@@ -35,7 +39,7 @@ def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bo
 
 def get_sample_size(genesis: Genesis) -> int | None:
     """Return a chain's sample size. No plan changes it, because the backstop compares different rounds (JOINT-8)."""
-    weights = sum(int(np.prod(tensor.shape)) for tensor in genesis.model.tensors)
+    weights = sum(math.prod(tensor.shape) for tensor in genesis.model.tensors)
     settings = decode_train_settings(genesis.training)
     return compute_sample_size(settings, weights, is_private=bool(genesis.params.privacy.noise))
 
@@ -46,14 +50,16 @@ def describe_sample(size: int) -> str:
     return f"each validator scores on a sample of {size} of its examples (--validation-examples){doubt}"
 
 
-def count_reference_steps(steps: int) -> int:
+def count_reference_steps(steps: int, validation_examples: int = 0) -> int:
     """Return a validator's steps in a loop with unknown batches, in which a trainer takes ``steps``.
 
-    They are at most half as many, because a validator trains twice in the first round, and its loop must last.
+    By default they are at most half as many: a validator trains twice in the first round, and its loop must last.
 
     >>> [count_reference_steps(steps) for steps in (1, 4, 20, 400)]
     [1, 2, 4, 50]
     """
+    if validation_examples:
+        return min(steps, math.ceil(validation_examples / _UNKNOWN_BATCH))
     return max(1, min(_FEWEST_STEPS, steps // 2), steps // _TRAINED_PER_SAMPLED)
 
 

@@ -98,6 +98,25 @@ def test_a_loop_that_accumulates_more_batches_than_the_sample_has_still_scores(c
     assert caplog.text.count("as many steps as a trainer") == 1
 
 
+class Script(Counting):
+    def load_partitions(self, source, partitions):
+        return self.load(source)
+
+    def assign_node(self, role, index, launcher): ...
+
+    def list_problems(self):
+        return []
+
+    def close(self): ...
+
+
+@pytest.mark.parametrize(("given", "steps"), [({}, 4), ({"validation_examples": 80}, 10)])
+def test_a_validators_script_takes_fewer_steps_also_with_a_small_model(given, steps):
+    task = Script(adam(steps=20), frozen=1, has_own_loop=True)
+    train(task, **given)
+    assert task.trainings == {8 * steps: 3}
+
+
 def test_only_trained_weights_count_for_the_limit(tmp_path):
     train(Counting(adam(), frozen=2**31))
     with pytest.raises(UsageError, match=r"limit is 1,073,741,824 \(4 GiB"):

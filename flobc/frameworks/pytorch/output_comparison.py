@@ -19,7 +19,7 @@ from flobc.frameworks.pytorch.model_factory import ModuleState, compute_digest, 
 CHECK_SEED = 0xC4EC
 """Any seed but that of the chain's modules, so that a check notices tensors that a builder or loader draws."""
 _TOLERANCE = 1e-3
-_HALF_TOLERANCE = 0.05
+HALF_TOLERANCE = 0.05
 """The share of the outputs' norm that rounding can explain, with float32 and with 16 bits."""
 _KEPT_OUTPUTS = 1 << 20
 """Of a larger output, only a regular sample is compared, because the logits of long texts take gigabytes."""
@@ -50,24 +50,29 @@ class Behaviour:
         return f"its outputs differ from those of the chain's model by {distance:.1%}{cause}"
 
 
-def observe(module: nn.Module, run: Run) -> Behaviour:
-    """Run a module in evaluation mode, always with the same random numbers."""
-    stored = [each for each in module.state_dict(keep_vars=True).values() if isinstance(each, Tensor)]
-    known = set(map(id, stored))
-    constants = {
+def list_constants(module: nn.Module) -> dict[str, object]:
+    """Return what a module holds outside its state dict: numbers as texts, arrays as digests, and lists of these."""
+    known = set(map(id, module.state_dict(keep_vars=True).values()))
+    return {
         name: value
         for path, layer in module.named_modules()
         for key, attribute in (*vars(layer).items(), *layer.named_buffers(recurse=False))
         if key not in ("training", "name_or_path", "_buffers")
         for name, value in _list_constants(f"{path}.{key}".lstrip("."), attribute, known)
     }
+
+
+def observe(module: nn.Module, run: Run) -> Behaviour:
+    """Run a module in evaluation mode, always with the same random numbers."""
+    stored = [each for each in module.state_dict(keep_vars=True).values() if isinstance(each, Tensor)]
+    constants = list_constants(module)
     ModuleState(module, stored).seed_generators(CHECK_SEED)
     with own_randomness(CHECK_SEED), torch.no_grad():
         flat = [view_as_floats(each.detach()).reshape(-1) for each in _list_tensors(run(module.eval()))]
     parts = [each[:: len(each) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for each in flat]
     outputs = np.nan_to_num(np.concatenate([np.empty(0), *parts]), posinf=0, neginf=0)
     is_half = any(each.dtype in (torch.float16, torch.bfloat16) for each in stored)
-    return Behaviour(outputs, constants, _HALF_TOLERANCE if is_half else _TOLERANCE)
+    return Behaviour(outputs, constants, HALF_TOLERANCE if is_half else _TOLERANCE)
 
 
 def move_weights(module: nn.Module) -> nn.Module:
