@@ -184,6 +184,22 @@ def test_a_site_checks_a_study_on_chats(tmp_path):
     assert (check.findings, check.trained, proposal.schema) == ((), 72, b"")
 
 
+def test_a_sites_check_names_an_overlap_and_counts_only_the_validators_sample(tmp_path):
+    (chats := tmp_path / "own").mkdir()
+    for part in ("train", "validation", "test"):
+        write_chats(chats / f"{part}.jsonl", 30)
+    with memory_sites(tmp_path) as sites:
+        sites["south"].runner.table = chats
+        terms = Terms("relapse", "Answer questions", "patients", sites.now_s + 1000)
+        task = TaskUri("patients", model="./base", kind="chats")
+        proposal = build_proposal(sites.federation.newest, terms, task, {"validation_examples": 24}, Sample(chats))
+        assert sites["north"].ask(proposal) == ""
+        sites["south"].ask(Approve(sites["north"].get_view().digest))
+        check = sites["south"].get_view().check
+    assert any("30 test examples are also training examples" in each.sentence for each in check.doubts)
+    assert check.validated == 24
+
+
 def test_invalid_loader_with_a_tokenizer_from_elsewhere(base):
     (shutil.copytree(base, Path("other")) / "chat_template.jinja").write_text(f"please {TEMPLATE}")
     task = build_hugging_face_task("t", base, lambda _: Splits(*[tokenize("other", CHATS)] * 3), kind="CausalLM")

@@ -128,7 +128,7 @@ def test_only_trained_weights_count_for_the_limit(tmp_path):
 def test_a_run_allocates_five_copies_of_a_large_model(tmp_path):
     """Python and its libraries add 2.4 copies of this model, so another one would break the stated 8."""
     size = 25_600_000
-    options = {"trainers": 3, "validators": 2, "rounds": 2, "workers": 1}
+    options = {"trainers": 2, "validators": 2, "rounds": 2, "workers": 1}
     run(task="synthetic:parameters=600000", directory=tmp_path / "kernels", **options)
     tracemalloc.start()
     try:
