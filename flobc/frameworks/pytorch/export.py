@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-import cloudpickle
+import cloudpickle  # type: ignore[import-untyped]
 import numpy as np
 import torch
 from torch import Tensor, nn
@@ -160,7 +160,7 @@ class ExportMixin:
         **Raises** UsageError if the model's library cannot load it, or another process builds another model.
         """
         builder = getattr(self.build_model, "func", self.build_model)
-        is_shipped = getattr(builder, "__module__", "").startswith("flobc.tasks.") and not list_model_files(model)
+        is_shipped = str(getattr(builder, "__module__", "")).startswith("flobc.tasks.") and not list_model_files(model)
         if self._is_rehearsed or is_shipped:  # FLoBC's tests cover its own models, but not every pretrained one
             return
         with ExitStack() as cleanup:
