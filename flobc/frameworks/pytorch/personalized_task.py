@@ -40,6 +40,7 @@ class PersonalizedTask(TorchTask):
         inferer: As for ``TorchTask``.
         fit_options: As for ``TorchTask``.
         build_trainer: As for ``TorchTask``.
+        tokenizer: As for ``TorchTask``.
         local_layers: Names of layers or tensors in the module's state dict. They may contain ``*``, as in ``*.bn*``.
 
     **Raises** UsageError if a name matches no trained tensor, or no layer is shared. This is found when the model is
