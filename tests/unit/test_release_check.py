@@ -47,4 +47,4 @@ def test_every_target_that_tests_is_a_part() -> None:
     testing = {
         name for name, recipe in recipes.items() if name.startswith("test") or re.search("PYTEST|m pytest", recipe)
     }
-    assert testing | {"check", "demo"} == set(TARGETS)
+    assert testing | {"check", "demo"} == {*TARGETS, "test-gpu"}  # no machine of the project has a GPU
