@@ -141,10 +141,11 @@ def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python,
 
 def test_the_example_learns_despite_an_attacker_and_its_export_verifies():
     name = f"script:{EXAMPLE} --site {{index}} --sites {{count}}"
-    result = run(task=name, trainers=4, rounds=6, attack="3=sign_flip", directory="run")
+    result = run(task=name, trainers=4, rounds=6, attack="sign_flip@0.25", directory="run")
 
     assert result.test_accuracy > 0.88
-    assert result.trust[3] < min(result.trust[index] for index in range(3)) / 2
+    trust = result.trust
+    assert trust.pop(*result.attacks) < min(trust.values()) / 2
     assert not list(Path().glob("flobc-script-*"))
     assert main(["model", "export", "run", "--out", "model"]) == 0
     assert main(["verify", "model"]) == 0
@@ -225,7 +226,7 @@ def test_ranks_that_train_apart_are_refused(python, monkeypatch):
         ({"dp_epsilon": 3}, "differential privacy"),
         ({"learning_rate": 0.5}, "--learning-rate has no effect"),
         ({"epochs": 2}, "--steps"),
-        ({"attack": "1=label_flip"}, "its data itself"),
+        ({"attack": "label_flip@0.5"}, "its data itself"),
         ({"task": "train.py"}, "name it as script:train.py"),
         ({"task": "script:torchrun train.py"}, "FLOBC_LAUNCHER"),
     ],
