@@ -179,14 +179,22 @@ def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end
 @pytest.mark.parametrize(
     ("before", "each", "sentence"),
     [
-        ("steps = 3", "", "ended before it had taken the round's 4 steps"),
+        ("steps = 3", "", "had taken the round's 4 steps"),
         ("open('patients.csv')", "", "FileNotFoundError.*patients.csv"),
+        ("import threading; threading.Timer(9999, print).start()", "1 / 0", "ZeroDivisionError"),
+        ("import copy; old = copy.deepcopy(model)", "model.load_state_dict(old.state_dict())", "loads other weights"),
+        ("import types; optimizer = types.SimpleNamespace(optimizer=optimizer)", "", "wraps an optimizer"),
+        ("if os.fork(): os.wait(); os._exit(1)", "", "starts its own ranks"),
         ("del options['loss']", "", "cannot compute the loss"),
         ("del options['validation']", "", "missing a required.*validation"),
         ("options['metric'] = flobc.ChainMetric('dice', True)", "", "names the metric dice"),
         ("optimizer.add_param_group({'params': nn.Parameter(torch.ones(1))})", "", "no part of the model"),
         ("model[0].requires_grad_(False)", "model.requires_grad_()", "changes 0.weight"),
-        ("model[0].requires_grad_(False)", "model[0].bias.mul_(0.9)", "changes 0.bias, which was frozen"),
+        (
+            "model[0].requires_grad_(False)",
+            "model[0].bias.mul_(0.9 if step > 5 else 1)",
+            "changes 0.bias, which was frozen",
+        ),
         ("model[0].requires_grad_(False).bias.add_(role == 'trainer')", "", "tensor 0.bias in train.py of trainer 0"),
         ("", "if step: optimizer.state[model[0].weight]['slow'] = model[0].weight.data + 0", "own copy.*slow"),
     ],
@@ -238,7 +246,7 @@ def test_what_a_script_cannot_honour_is_refused_by_name(options, sentence):
 
 @pytest.mark.parametrize("is_seeded", [False, True])
 def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_task):
-    seeds = "torch.manual_seed(1); numpy.random.seed(1); random.seed(1)" if is_seeded else ""
+    seeds = "torch.manual_seed(1); numpy.random.seed(1); random.seed(1)" if is_seeded else "random.randbytes(9999)"
     name = write(
         seeds, "pathlib.Path('noise').write_text(f'{torch.rand(1).item()} {numpy.random.rand()} {random.random()}')"
     )

@@ -7,7 +7,7 @@ import os
 import signal
 import socket
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 
 @contextmanager
@@ -52,14 +52,19 @@ def serve(modules):
     os.environ.clear()
     os.environ.update(environment)
     sys.path.insert(0, os.path.dirname(sys.argv[0]))
+    end = os._exit
+    os._exit = lambda code: (report(client, code), end(code))
     try:
         runpy.run_path(sys.argv[0], run_name="__main__")
-        client.send(b"0")
     except BaseException:
         traceback.print_exc()
-        client.send(b"1")
-    finally:
-        os._exit(0)
+        os._exit(1)
+    os._exit(0)
+
+
+def report(client, code):
+    with suppress(OSError):
+        client.send(b"1" if code else b"0")
 
 
 def ask(address, arguments):

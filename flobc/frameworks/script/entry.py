@@ -24,6 +24,9 @@ from flobc.frameworks.script.messages import FOLDER_VARIABLE, LOCK
 
 SEED = 0x5C819707
 """No script is likely to choose this seed itself."""
+_SEARCHED_STATES = 4096
+"""Enough for a script that has shuffled a million examples."""
+_PROCESS_VARIABLE = "FLOBC_SCRIPT_PROCESS"
 
 Seeding = Literal["common", "by_parameter"]
 """A run with ``by_parameter`` never trains. Its first weights do not depend on how many random numbers the script has
@@ -40,8 +43,24 @@ def renew_generators() -> None:
         torch.seed()
     if is_numpy_ours:
         np.random.set_bit_generator(np.random.MT19937())  # type: ignore[attr-defined]
-    if is_torch_ours and is_numpy_ours:  # Python's generator does not remember its seed
+    if _is_python_ours():
         random.seed()
+
+
+def _is_python_ours() -> bool:
+    """Python's generator does not remember its seed, so look for its state among those that follow from ours."""
+    words = random.getstate()[1][:-1]
+    ours = random.Random(SEED)
+    for _ in range(_SEARCHED_STATES):
+        if ours.getstate()[1][:-1] == words:
+            return True
+        ours.getrandbits(32 * len(words))
+    return False
+
+
+def is_launched() -> bool:
+    """Return whether the launcher has started this process, and not the script itself."""
+    return os.environ.get(_PROCESS_VARIABLE) == str(os.getpid())
 
 
 def _seed_generators(seed: int) -> None:
@@ -69,6 +88,10 @@ def _end_with_node(folder: Path) -> None:
     except OSError:  # a rank on another machine need not see the folder; it ends when it loses the first rank
         return
     shutil.rmtree(folder, ignore_errors=True)
+    _end()
+
+
+def _end() -> None:
     for child in psutil.Process().children(recursive=True):
         with suppress(psutil.Error):
             child.kill()
@@ -79,6 +102,7 @@ def main() -> None:
     """Run the script that the command line names."""
     _, folder, seeding, *sys.argv = sys.argv
     os.environ[FOLDER_VARIABLE] = folder
+    os.environ[_PROCESS_VARIABLE] = str(os.getpid())
     threading.Thread(target=_end_with_node, args=(Path(folder),), daemon=True).start()
     sys.path[:] = [str(Path(sys.argv[0]).parent), *(each for each in sys.path if Path(each) != Path(__file__).parent)]
     if seeding == "common":
@@ -86,7 +110,11 @@ def main() -> None:
     else:
         _seed_generators(SEED + 1)
         _seed_each_parameter()
-    runpy.run_path(sys.argv[0], run_name="__main__")
+    try:
+        runpy.run_path(sys.argv[0], run_name="__main__")
+    except Exception:  # Python would wait for the script's threads, and the node with it
+        sys.excepthook(*sys.exc_info())
+        _end()
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -13,26 +12,26 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import nn
 
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.determinism import own_randomness
-from flobc.frameworks.pytorch.model_factory import view_as_floats
-from flobc.frameworks.script.entry import renew_generators
+from flobc.frameworks.script.entry import is_launched, renew_generators
 from flobc.frameworks.script.export import Export
 from flobc.frameworks.script.messages import EXPORT, VECTOR, Description, Reply, Request, choose_pause_s, receive
+from flobc.frameworks.script.overwrites import unwrap_optimizer, validate_no_copy, validate_no_load, watch_loads
 from flobc.frameworks.script.ranks import Ranks
-from flobc.frameworks.script.weights import Weights, gather
+from flobc.frameworks.script.weights import Weights, unwrap
 from flobc.protocol.chain_metric import ChainMetric
 
+OWN_RANKS = (
+    "The script starts its own ranks, which could split the data differently in trainer and validator; let torchrun "
+    "start them, with FLOBC_LAUNCHER."
+)
 _HEARTBEAT_S = 1.0
 """So often, the first rank tells the others that it still waits. A longer wait in a collective could time out."""
 _EVALUATION_SEED = 0x5C02E
 """Every evaluation draws the same random numbers, so that the losses of two models are comparable."""
-_COPY_DISTANCE = 0.5
-"""An optimizer's state that is this near to the weights, relative to their norm, is a copy. Moments are near 1."""
-_FEWEST_COMPARED = 16
-"""Fewer numbers may be near by chance."""
 _AFFIX = re.compile(r"^(eval|val|valid|validation|test)[_/]|[_/](val|valid|validation|epoch)$")
 _ACCURACY = re.compile(r"acc|((sparse_)?categorical_|binary_)accuracy")
 
@@ -58,11 +57,6 @@ class Loop:
     tokenizer: Any = None
 
 
-def unwrap_optimizer(optimizer: Any) -> Any:
-    """Return the optimizer of torch inside those of accelerate and Lightning."""
-    return unwrap_optimizer(optimizer.optimizer) if hasattr(optimizer, "optimizer") else optimizer
-
-
 class Exchange:
     """A loop calls ``begin`` before its first step, and ``count_step`` after each. Both may wait for the next round."""
 
@@ -74,6 +68,8 @@ class Exchange:
 
     def begin(self, loop: Loop) -> None:
         """Describe the model to the node, and return with the weights of the first round. **Raises** UsageError."""
+        if not is_launched():
+            raise UsageError(OWN_RANKS)
         self._loop = loop
         self._ranks = Ranks()
         if self._ranks.is_first:
@@ -86,7 +82,7 @@ class Exchange:
             raise UsageError(
                 "The optimizer trains weights that are no part of the model; give flobc.federate a module with all."
             )
-        self._first_states: list[dict[Tensor, Any]] | None = None
+        watch_loads(unwrap(loop.module))
         renew_generators()
         self._weights.store(self._folder / VECTOR, is_trained=False)
         info = self._weights.info
@@ -104,13 +100,14 @@ class Exchange:
 
     def count_step(self) -> None:
         """After a round's last step, hand out the weights, and return with the next ones. **Raises** UsageError."""
+        validate_no_load(unwrap(self._loop.module))
         self._steps_left -= 1
         if self._steps_left:
             return
         if not self._has_trained:
             self._has_trained = True
             for optimizer in self._optimizers:
-                _validate_no_copy(optimizer)
+                validate_no_copy(optimizer)
         self._weights.store(self._folder / VECTOR, is_trained=True)
         self._serve(Reply())
 
@@ -155,11 +152,9 @@ class Exchange:
 
     def _reset_optimizers(self) -> None:
         """Forget the moments. A reference must show where this model should move, not where earlier ones did."""
-        if self._first_states is None:  # mostly empty, but Adagrad fills its state when it is built
-            self._first_states = [dict(optimizer.state) for optimizer in self._optimizers]
-        for optimizer, first in zip(self._optimizers, self._first_states, strict=True):
-            optimizer.state.clear()
-            optimizer.state.update({weight: copy.deepcopy(state) for weight, state in first.items()})
+        for optimizer in self._optimizers:
+            if not isinstance(optimizer, torch.optim.Adagrad):  # it needs its state, which holds no direction
+                optimizer.state.clear()
         self._loop.reset_optimizer()
 
     @contextmanager
@@ -208,17 +203,3 @@ def name_figures(figures: Mapping[str, Any]) -> dict[str, float]:
     if named.get("accuracy", 0) > 1:
         raise UsageError(f"The script reports the accuracy {named['accuracy']:g}; report a share from 0 to 1.")
     return named
-
-
-def _validate_no_copy(optimizer: Any) -> None:
-    """Refuse an optimizer with its own copy of the weights, from which its next step would undo the chain's."""
-    weights = sorted((each for each in optimizer.state if isinstance(each, Tensor)), key=lambda each: -each.numel())
-    for weight in weights[:1]:
-        values = view_as_floats(gather(weight)).float()
-        for name, state in optimizer.state[weight].items():
-            is_alike = isinstance(state, Tensor) and state.shape == weight.shape and weight.numel() >= _FEWEST_COMPARED
-            if is_alike and (view_as_floats(gather(state)) - values).norm() < _COPY_DISTANCE * values.norm():
-                raise UsageError(
-                    f"{type(optimizer).__name__} keeps its own copy of the weights ({name}), which the chain's "
-                    "model cannot replace; use another optimizer."
-                )

@@ -49,7 +49,7 @@ def federate(
         loss: For a torch module: gets outputs and labels, each of shape (B, ...), and returns their mean loss. A model
             that gets a dictionary and returns its own loss needs none.
         evaluate: Replaces ``loss``. It gets a validation batch, and returns its mean loss, or several means by name,
-            with ``loss``.
+            with ``loss``. Add ``examples`` if their number is not the length of the batch's first tensor.
         metric: The figure of the validation that blocks state. The default is the accuracy, if there is one.
         tokenizer: The tokenizer or processor that belongs to the export of a model of transformers.
 

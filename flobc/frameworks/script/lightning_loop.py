@@ -9,12 +9,14 @@ from importlib import import_module
 from typing import Any
 
 from flobc.errors import UsageError
-from flobc.frameworks.script.batches import count_examples
-from flobc.frameworks.script.exchange import Exchange, Loop
+from flobc.frameworks.script.batches import count_batch, count_examples
+from flobc.frameworks.script.exchange import OWN_RANKS, Exchange, Loop
 
 
 def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: Any = None) -> None:
     """Let ``trainer.fit()`` begin the exchange, with the arguments of ``federate``."""
+    if trainer.world_size > 1 and not trainer.strategy.cluster_environment.creates_processes_externally:
+        raise UsageError(OWN_RANKS)
     is_old = any(kind.__module__.startswith("pytorch_lightning") for kind in type(trainer).__mro__)
     lightning = import_module("pytorch_lightning" if is_old else "lightning.pytorch")
     hooks = _Hooks(exchange, lightning.__name__, training, validation)
@@ -24,7 +26,7 @@ def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: 
 
 
 class _Hooks:
-    """A class, because some strategies pickle their callbacks."""
+    """The functions of the callback."""
 
     def __init__(self, exchange: Exchange, package: str, training: Any, validation: Any) -> None:
         self._exchange = exchange
@@ -57,11 +59,17 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, A
 
     device = trainer.strategy.root_device
     environment = import_module(f"{lightning.__name__}.plugins.environments").LightningEnvironment()
+    sizes: list[int] = []
+
+    def count(_trainer: Any, _module: Any, batch: Any, *_: Any) -> None:
+        sizes.append(count_batch(batch) or 1)
+
     validator = lightning.Trainer(
         accelerator=device.type,
         devices=1,
         strategy=InPlace(device),
         precision=trainer.precision,
+        callbacks=[lightning.callbacks.LambdaCallback(on_validation_batch_start=count)],
         plugins=[environment],
         limit_val_batches=trainer.limit_val_batches or 1.0,
         inference_mode=False,  # tensors that the module keeps must remain fit for training
@@ -73,7 +81,7 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, A
     data.val_dataloader = lambda: loader
     results = validator.validate(_without_setup(trainer.lightning_module), datamodule=data, verbose=False)
     examples = count_examples(loader, "validation")
-    return {name: value for result in results for name, value in result.items()}, examples, examples
+    return {name: value for result in results for name, value in result.items()}, sum(sizes), examples
 
 
 def _without_setup(hooks: Any) -> Any:

@@ -32,8 +32,8 @@ _KEPT_LINES = 2000
 _LONGEST_LINE = 2000
 _STOP_S = 5.0
 """A launcher gets this long to stop its ranks, which may be on other machines."""
-_SILENT_START_S = 120.0
-"""Loading a large model may take so long. After that, a launcher may be waiting for a machine."""
+_SILENT_S = 300.0
+"""A start or a round of a large model may take so long. After that, the script may hang or wait for a machine."""
 _ERROR = re.compile(r"(?P<rank>\[rank\d+\]: )?(?P<text>[\w.]*(Error|Exception|\.py: error): .+)")
 _OF_LAUNCHER = re.compile(r"ChildFailedError|CalledProcessError|SignalException")
 _SIGNAL = re.compile(r"Signal \d+ \((SIG(?!TERM|ABRT)\w+)\) received")
@@ -61,6 +61,7 @@ class ScriptProcess:
         seeding: entry.Seeding,
     ) -> None:
         self._name = name
+        self._patience_s = _SILENT_S
         self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
         self._lines: deque[str] = deque(maxlen=_KEPT_LINES)
         lock = (self.folder / LOCK).open("wb")
@@ -91,7 +92,8 @@ class ScriptProcess:
         """Hand a model of shape (D,) to the script, and wait for its reply. **Raises** ScriptEndedError."""
         vector.tofile(self.folder / VECTOR)
         request.send(self.folder)
-        return self.wait_for(Reply, f"its loop ended before it had taken the round's {request.steps} steps")
+        cause = f"its loop ended before the federated optimizer had taken the round's {request.steps} steps"
+        return self.wait_for(Reply, f"{cause}, so it may need more epochs")
 
     def read_vector(self) -> Vector:
         """Return the model that belongs to the script's last message. **Shapes**: (D,)."""
@@ -100,16 +102,15 @@ class ScriptProcess:
     def wait_for(self, kind: type[M], if_finished: str) -> M:
         """Return the next message. **Raises** ScriptEndedError, with ``if_finished`` as the cause of a regular end."""
         started_s = time.monotonic()
-        warns = kind is not Reply
         while self._launcher.poll() is None:
             with suppress(FileNotFoundError):  # another thread has closed this object
                 if (message := receive(kind, self.folder)) is not None:
                     return message
             waited_s = time.monotonic() - started_s
-            if warns and waited_s > _SILENT_START_S:
-                warns = False
+            if waited_s > self._patience_s:
+                self._patience_s *= 2  # so a script that is merely slow soon causes no more warnings
                 last = self._lines[-1] if self._lines else "nothing"
-                logger.warning("%s has not begun its loop after %.0f s; it last said: %s", self._name, waited_s, last)
+                logger.warning("%s has not answered for %.0f s; it last said: %s", self._name, waited_s, last)
             time.sleep(choose_pause_s(waited_s))
         if not self.close.alive:
             raise DataError(f"{self._name} was stopped.")

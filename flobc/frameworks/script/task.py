@@ -350,6 +350,7 @@ class ScriptTask:
             raise UsageError(f"The launcher {self._launcher!r} is no command ({error}); correct it.") from error
         environment = {
             "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
+            "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator
             **(_ONE_RANK if not launcher and _NEEDS_RANKS.search(self._code) else {}),
             # A node's own variables hold passwords, and trackers of experiments upload all variables.
             **{name: value for name, value in os.environ.items() if not name.startswith("FLOBC_")},

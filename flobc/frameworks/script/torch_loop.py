@@ -12,7 +12,8 @@ from torch import Tensor, nn
 
 from flobc.errors import UsageError
 from flobc.frameworks.script.batches import count_batch, count_examples, move_batch
-from flobc.frameworks.script.exchange import Exchange, Loop, unwrap_optimizer
+from flobc.frameworks.script.exchange import Exchange, Loop
+from flobc.frameworks.script.overwrites import unwrap_optimizer
 from flobc.frameworks.script.weights import unwrap
 
 
@@ -33,6 +34,8 @@ def join(
         raise UsageError("flobc.federate needs one optimizer of torch; of several, give the one that steps last.")
     if isinstance(validation, Iterator | tuple | torch.utils.data.Dataset):
         raise UsageError("flobc.federate reads the validation batches many times; give it a DataLoader or a list.")
+    if isinstance(training, list):
+        raise UsageError("A list may hold batches or examples; give flobc.federate training=NUMBER of examples.")
     if loss is not None and evaluate is not None:
         raise UsageError("flobc.federate got both loss and evaluate; give only one.")
     # Without DDP, whose forward pass would wait for a rank that has fewer batches.
@@ -46,9 +49,10 @@ def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, fl
     sums: dict[str, float] = defaultdict(float)
     seen = 0
     for batch in batches:
-        size = count_batch(batch) or 1
         result = measure(batch)
-        for name, value in (result if isinstance(result, Mapping) else {"loss": result}).items():
+        figures = dict(result) if isinstance(result, Mapping) else {"loss": result}
+        size = int(figures.pop("examples", count_batch(batch) or 1))
+        for name, value in figures.items():
             sums[name] += size * float(value)
         seen += size
     is_counted = hasattr(getattr(batches, "dataset", None), "__len__")

@@ -25,6 +25,8 @@ from flobc.task_api.task import ModelInfo, TensorInfo
 _REPLICATING = (DistributedDataParallel, DataParallel)
 _REFUSED = {"FullyShardedDataParallel": "FSDP1", "DeepSpeedEngine": "DeepSpeed"}
 """Wrappers that keep the real weights outside the module's parameters."""
+_SAMPLED = 256
+"""A step or a copy changes almost all values of a tensor, so a few show it."""
 _RANK_TOLERANCE = 1e-6
 """Ranks take the same steps, but different devices may round them differently."""
 
@@ -49,6 +51,12 @@ def gather(tensor: Any) -> Tensor:
     # An offloaded shard must first return to the device on which the ranks communicate.
     whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_sharded(part) else part
     return whole.cpu()
+
+
+def sample_values(tensor: Any) -> bytes:
+    """Return some of this rank's values. Reading all of a large base would take longer than a round."""
+    flat = view_as_floats((tensor.to_local() if is_sharded(tensor) else tensor).detach()).reshape(-1)
+    return flat[:: len(flat) // _SAMPLED + 1].cpu().double().numpy().tobytes()
 
 
 def _assign(tensor: Any, values: Tensor) -> None:
@@ -79,7 +87,8 @@ class Weights:
         self._wrapped = {f"{name}.{next(each.named_children())[0]}".lstrip(".") for name, each in wrappers.items()}
         self._local: dict[str, Tensor] = {}
         self.info = self._describe()
-        self._has_trained = False
+        frozen = {each.name for each in self.info.tensors if each.kind == "frozen"} - self._local.keys()
+        self._frozen = {name: sample_values(tensor) for name, tensor in self._list().items() if name in frozen}
 
     def _describe(self) -> ModelInfo:
         tensors: dict[int, TensorInfo] = {}
@@ -150,17 +159,12 @@ class Weights:
                 raise UsageError("The ranks have trained different weights; wrap the model with DDP or FSDP2.")
 
     def _validate_frozen(self, state: dict[str, Tensor]) -> None:
-        for tensor in self.info.tensors:
-            if tensor.kind != "frozen" or tensor.name not in state or tensor.name in self._local:
-                continue
-            now = state[tensor.name]
-            # Digests only once, because those of a large base take longer than a round.
-            if now.requires_grad or not (self._has_trained or compute_digest(gather(now)) == tensor.digest):
+        for name, sample in self._frozen.items():
+            if name in state and (state[name].requires_grad or sample_values(state[name]) != sample):
                 raise UsageError(
-                    f"The loop changes {tensor.name}, which was frozen when it began; give it requires_grad=True from "
+                    f"The loop changes {name}, which was frozen when it began; give it requires_grad=True from "
                     "the start, or keep it outside the model."
                 )
-        self._has_trained = True
 
     def gather_state(self) -> dict[str, Tensor]:
         """Return the whole state dict on the first rank's CPU, and nothing on other ranks. Tied tensors stay tied."""
