@@ -26,6 +26,9 @@ FEWEST_VALIDATORS = 2
 """The default minimum, because a single validator decides alone."""
 
 
+_DEVICE = device()
+
+
 class Rule(FileModel):
     """Conditions under which a site consents without its steward. Without ``from``, any member may propose."""
 
@@ -104,7 +107,7 @@ class DatasetPolicy(FileModel):
 class NodePolicy(FileModel):
     """Where a site's trainer or validator computes: its ``device``, and the ``launcher`` that starts a script."""
 
-    device: Annotated[str | None, parsed(device())] = None
+    device: Annotated[str | None, parsed(_DEVICE)] = None
     launcher: Annotated[str | None, parsed(text("a command"))] = None
 
     def list_variables(self) -> dict[str, str]:

@@ -84,7 +84,7 @@ class TrainSettings:
     def __post_init__(self) -> None:
         if self.optimizer not in get_args(OptimizerName):
             raise UsageError(
-                f"training.optimizer must be one of {', '.join(get_args(OptimizerName))}, not {self.optimizer!r}. For "
+                f"training.optimizer must be one of sgd, adam, adamw, not {self.optimizer!r}. For "
                 "another optimizer, pass a training loop to TorchTask (`flobc docs own-model your-own-training-loop`)."
             )
         convert_parameters(self)

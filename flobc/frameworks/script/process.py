@@ -121,7 +121,10 @@ class ScriptProcess:
         with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="flobc-", suffix=".log", delete=False) as log:
             log.writelines(f"{line}\n" for line in lines)
         cause = find_cause(lines, code) if code else if_finished
-        raise ScriptEndedError(f"{self._name} has stopped ({cause}); its log is {log.name}.")
+        is_refused = any(f"flobc.errors.UsageError: {cause}" in line for line in lines)  # a new start would hide it
+        raise (DataError if is_refused else ScriptEndedError)(
+            f"{self._name} has stopped ({cause}); its log is {log.name}."
+        )
 
 
 def find_cause(lines: Sequence[str], code: int) -> str:
