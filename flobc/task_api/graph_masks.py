@@ -31,4 +31,4 @@ def find_mask(graph: Any, labels: Any, part: str) -> npt.NDArray[np.bool_] | Non
     masks = {name: mask.astype(bool) for name, mask in masks.items() if mask.shape == labels.shape[:1]}
     if not masks:  # the labels may be those of whole graphs
         return None
-    return masks.get(MASKS[part], ~np.any([*masks.values()], axis=0))
+    return np.asarray(masks.get(MASKS[part], ~np.any([*masks.values()], axis=0)))

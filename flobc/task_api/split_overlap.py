@@ -74,7 +74,7 @@ def _count_copies(trained: list[Hashable], held_out: list[Hashable]) -> int:
     rate = (repeated + 1) / (len(trained) + 2)
     # The rate is an estimate too, and from pairs.
     variance = len(held_out) * rate * (1 - rate) * (1 + 2 * len(held_out) / len(trained))
-    is_whole = shared == len(held_out) > 1 and not repeated
+    is_whole = len(set(held_out)) > 1 and (held_out == trained or (shared == len(held_out) and not repeated))
     return shared if is_whole or shared > 1 + len(held_out) * rate + _DEVIATIONS * math.sqrt(variance) else 0
 
 
