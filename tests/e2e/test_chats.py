@@ -196,7 +196,7 @@ def test_a_sites_check_names_an_overlap_and_counts_only_the_validators_sample(tm
         assert sites["north"].ask(proposal) == ""
         sites["south"].ask(Approve(sites["north"].get_view().digest))
         check = sites["south"].get_view().check
-    assert any("30 test examples are also training examples" in each.sentence for each in check.doubts)
+    assert any("30 test examples are also training examples" in each.sentence for each in check.findings)
     assert check.validated == 24
 
 
