@@ -221,6 +221,15 @@ def test_two_gpus_give_the_update_of_one_cpu(site, open_task, monkeypatch):
     assert np.linalg.norm(found - expected) < 0.01 * np.linalg.norm(expected)
 
 
+def test_a_script_sees_only_its_nodes_gpu_and_none_of_its_passwords(open_task, monkeypatch):
+    monkeypatch.setattr("flobc.frameworks.pytorch.device._chosen", "cuda:1")  # set_device would look for it
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,6")
+    monkeypatch.setenv("FLOBC_KAFKA_PASSWORD", "secret")
+    open_task(write("pathlib.Path('seen').write_text(repr(dict(os.environ)))"))
+    assert "'CUDA_VISIBLE_DEVICES': '6'" in Path("seen").read_text()
+    assert "KAFKA_PASSWORD" not in Path("seen").read_text()
+
+
 def test_ranks_that_train_apart_are_refused(python, monkeypatch):
     monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(with_ranks(python)))
     name = write("torch.distributed.init_process_group('gloo'); inputs += torch.distributed.get_rank()")

@@ -7,6 +7,7 @@ load it.
 from __future__ import annotations
 
 import functools
+import os
 from typing import TYPE_CHECKING
 
 from flobc.config import value_types
@@ -31,6 +32,14 @@ def set_device(name: str) -> None:
     if name.startswith("cuda"):
         _find_device(name)
     _chosen = name
+
+
+def list_device_variables() -> dict[str, str]:
+    """Return the variables with which a child process sees only this process's GPU, if that was chosen by number."""
+    if not (number := _chosen.partition(":")[2]):
+        return {}
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    return {"CUDA_VISIBLE_DEVICES": visible.split(",")[int(number)] if visible else number}
 
 
 def get_device() -> torch.device:

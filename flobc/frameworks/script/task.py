@@ -27,6 +27,7 @@ from typing import Any
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.frameworks.pytorch.device import list_device_variables
 from flobc.frameworks.script.entry import Seeding
 from flobc.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
 from flobc.frameworks.script.process import ScriptEndedError, ScriptProcess
@@ -355,6 +356,7 @@ class ScriptTask:
             # A node's own variables hold passwords, and trackers of experiments upload all variables.
             **{name: value for name, value in os.environ.items() if not name.startswith("FLOBC_")},
             **{f"FLOBC_SCRIPT_{name.upper()}": value for name, value in values.items()},
+            **list_device_variables(),
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
             "PYTHONUNBUFFERED": "1",
         }

@@ -24,6 +24,7 @@ class Halving:
     """A task that halves the model. It keeps what ``keep`` returns for its result."""
 
     default_settings = TRAINING.settings
+    model_info = PREPARED.task.model_info
 
     def __init__(self, keep: Callable[[TrainResult], object] = lambda _: None) -> None:
         self._keep = keep
@@ -59,6 +60,7 @@ def test_a_task_may_return_a_view_of_its_own_weights() -> None:
 
     class Viewing:
         default_settings = TRAINING.settings
+    model_info = PREPARED.task.model_info
 
         def train(self, *_: object) -> TrainResult:
             return TrainResult(weights[:], 1, 0.0)
@@ -71,6 +73,7 @@ class Several:
     """A task whose ``train_many`` keeps the list that it returns."""
 
     default_settings = TRAINING.settings
+    model_info = PREPARED.task.model_info
     name, prefers_many, evaluate_many = "several", None, None
 
     def __init__(self, count: int) -> None:
