@@ -60,7 +60,7 @@ def test_a_task_may_return_a_view_of_its_own_weights() -> None:
 
     class Viewing:
         default_settings = TRAINING.settings
-    model_info = PREPARED.task.model_info
+        model_info = PREPARED.task.model_info
 
         def train(self, *_: object) -> TrainResult:
             return TrainResult(weights[:], 1, 0.0)
