@@ -184,7 +184,7 @@ def test_a_site_checks_a_study_on_chats(tmp_path):
     assert (check.findings, check.trained, proposal.schema) == ((), 72, b"")
 
 
-def test_a_sites_check_names_an_overlap_and_counts_only_the_validators_sample(tmp_path):
+def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path):
     (chats := tmp_path / "own").mkdir()
     for part in ("train", "validation", "test"):
         write_chats(chats / f"{part}.jsonl", 30)
@@ -196,8 +196,9 @@ def test_a_sites_check_names_an_overlap_and_counts_only_the_validators_sample(tm
         assert sites["north"].ask(proposal) == ""
         sites["south"].ask(Approve(sites["north"].get_view().digest))
         check = sites["south"].get_view().check
-    assert any("30 test examples are also training examples" in each.sentence for each in check.findings)
-    assert check.validated == 24
+    said = " ".join(each.sentence for each in check.findings)
+    assert "30 test examples are also training examples" in said, check
+    assert "a sample of 24" in said
 
 
 def test_invalid_loader_with_a_tokenizer_from_elsewhere(base):

@@ -36,7 +36,8 @@ def run_job(assignment, table):
     data = assignment.folder / "data"
     for name in assignment.datasets:
         (data / name).mkdir(parents=True)
-        (data / name / f"patients{table.suffix}").symlink_to(table)
+        for file in table.iterdir() if table.is_dir() else [table]:
+            (data / name / (file.name if table.is_dir() else f"patients{table.suffix}")).symlink_to(file)
         if table.with_name("base").is_dir():  # a pretrained model
             (data / name).with_name("base").symlink_to(table.with_name("base"))
     with chdir(assignment.folder), patch.dict(os.environ):
