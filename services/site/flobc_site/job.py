@@ -204,6 +204,8 @@ class Job:
             raise DataError("The task keeps its examples to itself, so a site can only train with it.")
         if self.plan.trains and (self.plan.has_validation or figures is None):
             return counted.model_copy(update={"validated": self._count_validated(first)})
+        if self.plan.trains:
+            return counted.model_copy(update={"validated": self._limit_to_sample(counted.validated, splits)})
         return counted
 
     def _take_step(self, first: Vector) -> int:
@@ -227,6 +229,9 @@ class Job:
         if has_capability(task, PartitionedTask):
             return task.evaluate(first, splits.validation).examples
         patients = _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
+        return self._limit_to_sample(patients, splits)
+
+    def _limit_to_sample(self, patients: int, splits: Splits) -> int:
         size = get_sample_size(self._genesis)
         if size is None or size >= len(splits.validation):
             return patients
