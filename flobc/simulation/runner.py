@@ -129,10 +129,7 @@ def run_chain(
     callbacks: Callback | Sequence[Callback] = (),
     observer: Observer | None = None,
 ) -> RunResult:
-    """Do the work of :func:`flobc.api.run`.
-
-    ``is_named``: whether the settings name the task, so workers can load it.
-    """
+    """Do the work of :func:`flobc.api.run`. If the settings name the task (``is_named``), workers can load it."""
     build_attacks(settings)  # finds mistakes before the data is loaded
     set_device(settings.device)
     root = None if directory is None else Path(directory)
