@@ -29,6 +29,14 @@ def no_fsync() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def rehearsals_in_process() -> Iterator[None]:
+    """A new process would import torch for each chain. Commands in processes of their own still start one."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("flobc.preparation.genesis_builder.find_task_code", lambda _: None)
+        yield
+
+
 def get_folder(item: pytest.Item) -> str:
     return item.nodeid.split("/")[1]
 

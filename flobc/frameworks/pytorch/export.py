@@ -1,8 +1,8 @@
 """Export certified models for other programs, with the tensor names and dtypes of the original module.
 
 **Theory of operation.** A new chain rehearses its export. It moves the weights, writes them, builds or loads the model
-again with another seed, and compares outputs. A new process can differ in only one more way: in values that the task's
-code computes when it is imported. So one is started only if the model refers to such values (ADR 68).
+again with another seed, and compares outputs. A task with a file is also built in a new process, because its code may
+compute other values at each import (ADR 68).
 """
 
 from __future__ import annotations
@@ -18,13 +18,12 @@ from pathlib import Path
 from typing import Any, cast
 
 import cloudpickle  # type: ignore[import-untyped]
-import numpy as np
 import torch
 from torch import Tensor, nn
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.batches import Batch
-from flobc.frameworks.pytorch.determinism import AnyGenerator
+from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.frameworks.pytorch.huggingface_files import (
     build_probe_inputs,
@@ -48,13 +47,11 @@ from flobc.host.process_pool import ProcessPool
 from flobc.protocol.genesis import ModelSpec, place_tensors
 from flobc.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
 from flobc.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
-from flobc.user_code.references import find_references
 
 logger = logging.getLogger(__name__)
 
 _LARGE_TENSOR = 1 << 18
 """Larger tensors wait in files while the second module is built, so that a process never holds two models."""
-_COMPUTED = (Tensor, nn.Module, np.ndarray, np.generic, list, dict, set, frozenset, AnyGenerator)
 
 
 def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
@@ -176,8 +173,7 @@ class ExportMixin:
         except Exception as error:  # a proposer has no data, and the first training explains a model that fails
             logger.info("The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
             return
-        computed = _list_computed(self.build_model) if build_task else []
-        job = (model, read_vector(module, info), run, expected) if computed else ()
+        vector = read_vector(module, info)
         with tempfile.TemporaryDirectory() as folder:
             with self._explaining_export():
                 if is_of_transformers(module):
@@ -188,9 +184,9 @@ class ExportMixin:
                 self._factory.release()
                 check(run, expected)
             self._check_tokenizer(Path(folder))
-        if computed:
+        if build_task:
             self._factory.release()
-            self._check_in_new_process(build_task, job, computed)
+            self._check_in_new_process(build_task, (model, vector, run, expected))
         self._is_rehearsed = True
 
     def _check_tokenizer(self, folder: Path) -> None:
@@ -223,17 +219,19 @@ class ExportMixin:
                 *(self.name, difference),
             )
 
-    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...], computed: list[str]) -> None:
+    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...]) -> None:
         try:
             with ProcessPool(1) as pool:
-                difference = pool.call(_compare_rebuilt, cloudpickle.dumps(build_task), cloudpickle.dumps(job))
+                difference = pool.call(
+                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(build_task), cloudpickle.dumps(job)
+                )
         except Exception as error:  # the user's own code may raise anything
             logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
             return
         if difference:
             raise UsageError(
-                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Check that "
-                f"these are the same at each import: {', '.join(computed[:6])}."
+                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Seed what "
+                "its code draws at import, and let the model depend on no hash of a text and no order of a set."
             )
 
     @contextmanager
@@ -290,19 +288,10 @@ def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
     return stored
 
 
-def _list_computed(builder: ModelBuilder) -> list[str]:
-    """Return the names in a model's code whose values may differ between processes. Hashes of texts do."""
-    references = find_references(builder)
-    names = {
-        name
-        for name, value in references.values
-        if any(isinstance(each, _COMPUTED) for each in (value if isinstance(value, tuple) else [value]))
-    }
-    return sorted(names | (references.names & {"hash", "set", "frozenset"}))
-
-
-def _compare_rebuilt(build_task: bytes, job: bytes) -> str | None:
+def _compare_rebuilt(device: str, build_task: bytes, job: bytes) -> str | None:
     """In a new process, return how the task's model differs from the expected one."""
+    logging.disable(logging.WARNING)  # the first process has given the same warnings
+    set_device(device)
     task = cloudpickle.loads(build_task)()
     with suppress(DataError):
         task._load_few()  # a builder may use what the loader has found

@@ -11,6 +11,7 @@ from torch import nn
 from flobc import Examples, Splits, TorchTask, TrainSettings, run
 from flobc.errors import UsageError
 from flobc.task_api.model_spec import build_model_spec
+from flobc.tasks.task_code import find_task_code
 
 ROWS = Examples(np.random.default_rng(0).normal(size=(16, 8)), np.arange(16) % 2)
 
@@ -51,13 +52,14 @@ def test_a_random_constant_outside_the_state_dict_is_named(keep, is_lost, caplog
 @pytest.mark.slow
 def test_invalid_constant_that_each_import_draws_anew(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("flobc.preparation.genesis_builder.find_task_code", find_task_code)  # undoes conftest.py
     Path("drawn_at_import.py").write_text(
         "import numpy as np\n"
         "from tests.unit.frameworks.test_export_rehearsal import Scaled, build_task\n"
-        "SCALE = np.random.default_rng().random(8)\n"
+        "SCALE = 10 ** np.random.default_rng().uniform(0, 30)\n"
         "task = build_task(lambda: Scaled(lambda layer: setattr(layer, 'scale', SCALE)))\n"
     )
-    with pytest.raises(UsageError, match=r"in a new process, its outputs differ .* at each import: SCALE"):
+    with pytest.raises(UsageError, match=r"in a new process, its outputs differ .* other values in scale"):
         run(task="drawn_at_import.py", trainers=2, validators=1, rounds=1, directory="run")
     assert not Path("run/genesis").exists()
 
