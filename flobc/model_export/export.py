@@ -24,6 +24,7 @@ from flobc.data.party_files import new_directory, require_new
 from flobc.data.site_results import measure_all
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, UsageError
+from flobc.frameworks.tensor_files import compare_tensors
 from flobc.model_export.card import NO_TEST_SET, build_card
 from flobc.model_export.folder import BLOCKS, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
@@ -35,7 +36,6 @@ from flobc.model_export.proof import (
     write_study,
 )
 from flobc.model_export.signature import sign_folder
-from flobc.model_export.tensor_files import compare_tensors
 from flobc.node.aggregation import UpdateEngine
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.blocks import EMPTY_BODY, Block

@@ -26,9 +26,9 @@ from flobc.chain.run_directory import load_genesis_file, require_usable
 from flobc.chain.verification import require_chain_id
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError
+from flobc.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors
 from flobc.model_export.folder import BLOCKS, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
-from flobc.model_export.tensor_files import WEIGHTS, TensorReport, compare_tensors
 from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import extend, require_quorum

@@ -172,6 +172,14 @@ def test_a_base_without_a_name_is_exported_beside_an_adapter_that_only_peft_read
     assert not report.tensors.absent
 
 
+@pytest.mark.parametrize("start", ["gaussian", "pissa"])
+def test_the_rehearsal_says_what_verify_will_not_confirm(base, caplog, start):
+    adapter = pytest.importorskip("peft").LoraConfig(init_lora_weights=start)
+    task = build_hugging_face_task("t", base, None, kind="CausalLM", adapter=adapter)
+    task.rehearse_export(build_model_spec(task.model_info(), 1024), None)
+    assert ("will confirm only the vector" in caplog.text) == (start == "pissa")
+
+
 def test_a_site_checks_a_study_on_chats(tmp_path):
     with memory_sites(tmp_path) as sites:
         sites["south"].runner.table = chats = write_chats(tmp_path / "own.jsonl", 120)

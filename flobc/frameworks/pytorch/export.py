@@ -43,6 +43,7 @@ from flobc.frameworks.pytorch.model_factory import (
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
 from flobc.frameworks.pytorch.placement import find_device, get_local, place_module
+from flobc.frameworks.tensor_files import compare_tensors
 from flobc.host.process_pool import ProcessPool
 from flobc.protocol.genesis import ModelSpec, place_tensors
 from flobc.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
@@ -178,6 +179,7 @@ class ExportMixin:
             with self._explaining_export():
                 if is_of_transformers(module):
                     check = partial(check_folder, self._save_model(module, Path(folder)))
+                    self._warn_if_converted(Path(folder), model, vector)
                 else:
                     check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
                 del module
@@ -188,6 +190,16 @@ class ExportMixin:
             self._factory.release()
             self._check_in_new_process(build_task, (model, vector, run, expected))
         self._is_rehearsed = True
+
+    def _warn_if_converted(self, folder: Path, model: ModelSpec, vector: Vector) -> None:
+        try:
+            compare_tensors(folder, model, vector)
+        except DataError as error:
+            logger.warning(
+                "flobc verify will confirm only the vector in an exported folder of %s, because the model's library "
+                "converts tensors when it saves them (%s); give auditors the chain too, or choose another adapter.",
+                *(self.name, error),
+            )
 
     def _check_tokenizer(self, folder: Path) -> None:
         """Check that an exported tokenizer is the one that the loader has used. **Raises** UsageError."""

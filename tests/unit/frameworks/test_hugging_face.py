@@ -13,7 +13,7 @@ from flobc.errors import UsageError
 from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
 from flobc.frameworks.pytorch.determinism import own_randomness, single_threaded
 from flobc.frameworks.pytorch.task import TorchTask
-from flobc.model_export.tensor_files import compare_tensors
+from flobc.frameworks.tensor_files import compare_tensors
 from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 from tests.support.pretrained import SMALL, write_bert

@@ -13,9 +13,9 @@ from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, VerificationError
+from flobc.frameworks.tensor_files import TensorReport, compare_tensors
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import hash_files, verify_model
-from flobc.model_export.tensor_files import TensorReport, compare_tensors
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.task_api.task import compute_tensor_digest
 from tests.support.small_chain import flip_byte
