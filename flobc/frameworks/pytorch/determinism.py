@@ -17,13 +17,13 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 from torch.autograd.graph import Node
 from torch.overrides import TorchFunctionMode
 
@@ -34,7 +34,7 @@ from flobc.privacy.default_generators import (
     separate_seed,
     validate_still_secret,
 )
-from flobc.task_api.dataset_seeds import SEED_SPACE
+from flobc.task_api.dataset_seeds import SEED_SPACE, derive_public_seed
 from flobc.task_api.seed_calls import GENERATOR_LOCK
 
 AnyGenerator = torch.Generator | random.Random | np.random.RandomState | np.random.Generator
@@ -134,6 +134,41 @@ class RandomStream:
 def own_randomness(seed: int) -> AbstractContextManager[None]:
     """Context manager: seed the default generators for this thread alone, and restore them afterwards."""
     return RandomStream(seed).drawing()
+
+
+def list_dropouts(module: nn.Module) -> list[nn.Dropout]:
+    """Return the layers that draw only masks. A subclass might also add noise."""
+    return [part for part in module.modules() if type(part) is nn.Dropout and part.p]
+
+
+@contextmanager
+def seeding_dropout(module: nn.Module, seed: int) -> Iterator[None]:
+    """Context manager: draw the masks of ``nn.Dropout`` from ``seed``, and nothing else (PRIV-14).
+
+    As without it, equal states of the default generator give equal masks. Activation checkpointing relies on that.
+    """
+    numbers: dict[int, int] = {}
+    saved: list[tuple[torch.Generator, Tensor]] = []
+
+    def begin(*_: object) -> None:
+        if torch.compiler.is_compiling():  # compiled code cannot change generators, so its masks are secret
+            return
+        number = numbers.setdefault(hash(torch.get_rng_state().numpy().tobytes()), len(numbers))
+        torch.rand((), device="cpu")  # so that the next layer finds another state
+        for index, generator in enumerate(list_torch_generators()):
+            saved.append((generator, generator.get_state()))
+            generator.manual_seed(derive_public_seed(seed, f"dropout/{number}/{index}"))
+
+    def end(*_: object) -> None:
+        while saved:
+            generator, state = saved.pop()
+            generator.set_state(state)
+
+    with ExitStack() as hooks:
+        for layer in list_dropouts(module):  # inside the user's own hooks, which may add noise
+            hooks.enter_context(layer.register_forward_pre_hook(begin))
+            hooks.enter_context(layer.register_forward_hook(end, prepend=True, always_call=True))
+        yield
 
 
 class RecomputationDetector(TorchFunctionMode):

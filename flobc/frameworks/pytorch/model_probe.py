@@ -12,6 +12,7 @@ from torch import Tensor, nn
 from flobc.frameworks.pytorch.determinism import (
     GeneratorStates,
     RecomputationDetector,
+    list_dropouts,
     own_randomness,
 )
 from flobc.frameworks.pytorch.device import get_device
@@ -124,7 +125,7 @@ def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
 
 def _switch_off_dropout(module: nn.Module) -> list[nn.Dropout]:
     """Put a trial module's dropout layers in evaluation mode, to see whether anything else draws. Return them."""
-    return [part.eval() for part in module.modules() if type(part) is nn.Dropout and part.p]
+    return [part.eval() for part in list_dropouts(module)]
 
 
 def _is_plain(module: nn.Module) -> bool:

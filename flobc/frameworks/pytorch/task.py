@@ -7,7 +7,7 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -34,7 +34,7 @@ from flobc.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.frameworks.pytorch.custom_loop import BuildTrainer, CustomLoopMixin, TrainModel, lending, train_in_library
 from flobc.frameworks.pytorch.dataset_adapters import call_loader
 from flobc.frameworks.pytorch.dataset_batches import DatasetBatches, has_random_transforms, is_repeatable
-from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness
+from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness, seeding_dropout
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.export import ExportMixin
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
@@ -375,9 +375,11 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         batch = self._open(examples, replica.flat.device, replica.dtype, seed)
         batches = Batches(batch, settings, get_public_seed(seed))
         replica.module.train()
-        # Dropout protects nothing, so it may follow from the run's seed. A module with a memory may add noise later.
-        noise_seed = _choose_noise_seed(seed if traits.draws_training or traits.remembers else get_public_seed(seed))
-        with replica.seeded(noise_seed, traits.draws_training or traits.has_dropout), mixing_seeds(seed):
+        draws = traits.draws_training or traits.has_dropout
+        # Dropout protects nothing. If it is all that draws, public masks let the run's seed repeat the training.
+        is_repeated = traits.has_dropout and not traits.draws_training
+        masks = seeding_dropout(replica.module, get_public_seed(seed)) if is_repeated else nullcontext()
+        with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
             arranged = self._arrange(self._hook(replica, batches.select()), len(examples) // settings.batch_size)
             loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
         if settings.batch_size == settings.round == 1 and abs(loss) < _NO_LOSS:

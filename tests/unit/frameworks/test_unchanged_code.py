@@ -150,3 +150,31 @@ def test_invalid_unfreezing_in_a_later_round():
     vector = train(task)
     with pytest.raises(FlobcError, match=r"0\.weight, which is frozen"):
         task.train(vector, TABLE, SETTINGS.at_round(1), 0)
+
+
+class Rare(nn.Sequential):
+    """Calls ``rarely`` in place of its layers, for examples unlike those of the trial step."""
+
+    def __init__(self, rarely):
+        super().__init__(*build())
+        self.rarely = rarely
+
+    def forward(self, rows):
+        return self.rarely(super().forward, rows / 100) if rows.abs().max() > 10 else super().forward(rows)
+
+
+def train_rare(rarely, secret):
+    task = TorchTask("own", lambda: Rare(rarely), None)
+    train(task)
+    return train(task, Examples(100 * ROWS, TABLE.labels), SecretSeed(3, bytes([secret]) * 32)).tolist()
+
+
+@pytest.mark.parametrize("draw", [lambda: torch.rand(()), random.random, np.random.rand])
+def test_noise_for_rare_examples_is_secret_beside_dropout(draw):
+    one, again, other = (train_rare(lambda layers, rows: layers(rows) * draw(), secret) for secret in (1, 1, 2))
+    assert one == again != other
+
+
+def test_checkpointing_for_rare_examples_repeats_the_masks():
+    saving = train_rare(lambda layers, rows: checkpoint(layers, rows, use_reentrant=False), 1)
+    assert saving == train_rare(lambda layers, rows: layers(rows), 2)
