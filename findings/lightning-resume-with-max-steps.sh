@@ -4,7 +4,7 @@
 # A training stops after a whole epoch of three batches, and `save_checkpoint` is called after `fit`. With `max_epochs`,
 # the resumed training begins a new epoch. With `max_steps`, it keeps the batch counter: the next epoch has one batch,
 # whose index 3 lies outside the loader. Schedulers and hooks count it as a whole epoch.
-# Workaround: limit by `max_epochs`, or set `trainer.fit_loop.epoch_loop.restarting = False` in `on_train_start`.
+# Workaround: limit by `max_epochs`, or let a subclass's `max_steps` return -1 while the loops are restored.
 #
 # Seen, as (epoch, index of the batch):
 #   max_epochs [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)]

@@ -176,9 +176,6 @@ class _RoundHooks:
             raise UsageError("A ModelCheckpoint has no effect, because the chain stores the models; leave it out.")
         self._round.resume_generators()
         if checkpoint := self._round.progress.checkpoint:
-            # With max_steps, Lightning would continue the finished epoch for one batch, and count that as the next.
-            trainer.fit_loop.on_iteration_done()
-            trainer.fit_loop.epoch_loop.restarting = False
             for name, weight in module.named_parameters():
                 weight.requires_grad_(name not in checkpoint["frozen_parameters"])
 
@@ -213,6 +210,7 @@ def _define_trainer(lightning: Any) -> Any:
         """Refuses to tell a module the length of an endless training. A schedule would silently use -1 or infinity."""
 
         is_configuring = False
+        is_restoring = False
 
         def _require_length(self, name: str) -> Any:
             length = getattr(super(), name)
@@ -224,7 +222,8 @@ def _define_trainer(lightning: Any) -> Any:
             return length
 
         max_epochs = property(lambda self: self._require_length("max_epochs"))
-        max_steps = property(lambda self: self._require_length("max_steps"))
+        # If it saw max_steps while it restores its loops, Lightning would continue the finished epoch for one batch.
+        max_steps = property(lambda self: -1 if self.is_restoring else self._require_length("max_steps"))
 
     return Trainer
 
@@ -256,12 +255,15 @@ def _define_strategy(lightning: Any) -> Any:
 
         def load_checkpoint(self, *_: object, **__: object) -> dict[str, Any]:
             module = self.lightning_module
+            # This hook and load_optimizer_state_dict enclose the restoring of the loops, and none of the user's code.
+            self.precision_plugin.on_load_checkpoint = lambda _: setattr(module.trainer, "is_restoring", True)
             return {**self.checkpoint, "state_dict": module.state_dict(), "hyper_parameters": dict(module.hparams)}
 
         def load_model_state_dict(self, *_: object, **__: object) -> None:
             """Keep the chain's weights."""
 
         def load_optimizer_state_dict(self, checkpoint: dict[str, Any]) -> None:
+            self.lightning_module.trainer.is_restoring = False
             # Torch puts each state beside its parameter. The default would then move all to one device.
             for optimizer, state in zip(self.optimizers, checkpoint["optimizer_states"], strict=True):
                 optimizer.load_state_dict(state)
