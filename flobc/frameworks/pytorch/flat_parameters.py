@@ -53,7 +53,7 @@ class FlatModule:
         self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
         self._host = self.flat.numpy() if device.type == "cpu" else None
         self._views: list[tuple[Tensor, Tensor, int]] = []
-        self._gradient_views: list[tuple[Tensor, Tensor]] = []
+        self.gradient_views: list[tuple[Tensor, Tensor]] = []
         self._buffers: list[tuple[nn.Module, str, Tensor, Tensor]] = []
         self.converted: list[Converted] = []
         self._shared: list[TensorInfo] = []
@@ -87,7 +87,7 @@ class FlatModule:
                     attribute.data = view
                     self._views.append((attribute, view, view.data_ptr()))
                     if attribute.requires_grad:
-                        self._gradient_views.append((attribute, gradient))
+                        self.gradient_views.append((attribute, gradient))
                 if not attribute.requires_grad:
                     owner, _, leaf = tensor.name.rpartition(".")
                     self._buffers.append((self.module.get_submodule(owner), leaf, attribute, view))
@@ -174,7 +174,7 @@ class FlatModule:
         self.gradient.zero_()
         for item in self.converted:
             item.tensor.grad = None
-        for parameter, gradient in self._gradient_views:
+        for parameter, gradient in self.gradient_views:
             if parameter.grad is not gradient:  # ``zero_grad`` of a loop or of the module removes it
                 parameter.grad = gradient
         loss.backward()  # type: ignore[no-untyped-call]

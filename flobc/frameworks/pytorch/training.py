@@ -6,8 +6,11 @@ three seconds in every process.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import nullcontext
+from abc import ABC, abstractmethod
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import ExitStack, nullcontext
+from itertools import pairwise
 from typing import Any
 
 import torch
@@ -26,54 +29,86 @@ from flobc.frameworks.pytorch.single_examples import Answered, join_single_examp
 from flobc.task_api.task import TrainSettings
 from flobc.task_api.train_settings import OWN_OPTIMIZER
 
+Row = tuple[Tensor, ...]
 Keep = Callable[[Any, Labels], None]
 """A function that gets a model's output for a batch, and the labels."""
 
 
-class Sgd:
-    """Stochastic gradient descent with momentum and weight decay, like ``torch.optim.SGD``."""
+class Optimizer(ABC):
+    """Updates flat tensors. Each of its ``_rows`` has one of them, its gradient, and the optimizer's state for it."""
 
     def __init__(self, parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> None:
-        self._pairs = list(zip(parameters, gradients, strict=True))
         self._settings = settings
-        self._velocities = [torch.zeros_like(parameter) for parameter in parameters] if settings.momentum else []
+        pairs = zip(parameters, gradients, strict=True)
+        self._rows = [(parameter, gradient, *self._build_state(parameter)) for parameter, gradient in pairs]
 
-    def step(self) -> None:
-        """Take one step."""
+    def step(self, unused: Collection[Tensor] = ()) -> None:
+        """Take one step. Like torch, skip weights without a gradient: ``unused`` are their views of the gradients."""
+        skipped = {_locate(each) for each in unused}
+        if skipped:
+            cuts = sorted({end for place in skipped for end in place})
+            self._rows = [part for row in self._rows for part in _split_row(row, cuts)]
+        if rows := [row for row in self._rows if not skipped or _locate(row[1]) not in skipped]:
+            self._update(rows)
+
+    @abstractmethod
+    def _build_state(self, parameter: Tensor) -> Row: ...
+
+    @abstractmethod
+    def _update(self, rows: list[Row]) -> None: ...
+
+
+def _locate(view: Tensor) -> tuple[int, int]:
+    start = int(view.storage_offset())
+    return start, start + view.numel()
+
+
+def _split_row(row: Row, cuts: list[int]) -> Iterable[Row]:
+    """Divide a row at these places of the flat gradient. From then on, each part counts its own steps."""
+    start, stop = _locate(row[1])
+    inner = [cut - start for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, stop)]]
+    if not inner:
+        return [row]
+    places = pairwise([0, *inner, stop - start])
+    return (tuple(each[slice(*place)] if each.dim() else each.clone() for each in row) for place in places)
+
+
+class Sgd(Optimizer):
+    """Stochastic gradient descent with momentum and weight decay, like ``torch.optim.SGD``."""
+
+    def _build_state(self, parameter: Tensor) -> Row:
+        return (torch.zeros_like(parameter),) if self._settings.momentum else ()
+
+    def _update(self, rows: list[Row]) -> None:
         settings = self._settings
-        for index, (parameter, gradient) in enumerate(self._pairs):
+        for parameter, gradient, *velocity in rows:
             if settings.weight_decay:
                 gradient.add_(parameter, alpha=settings.weight_decay)
             direction = gradient
             if settings.momentum:
-                direction = self._velocities[index].mul_(settings.momentum).add_(gradient)
+                direction = velocity[0].mul_(settings.momentum).add_(gradient)
             parameter.add_(direction, alpha=-settings.learning_rate)
 
 
-class Adam:
+class Adam(Optimizer):
     """Adam with the usual constants. It calls the same functions as ``torch.optim.Adam(fused=True)`` and ``AdamW``.
 
     **Source**: Kingma and Ba 2015, algorithm 1; Loshchilov and Hutter 2019, algorithm 2.
     """
 
-    def __init__(self, parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> None:
-        self._parameters = parameters
-        self._gradients = gradients
-        self._settings = settings
-        self._first_moments = [torch.zeros_like(parameter) for parameter in parameters]
-        self._second_moments = [torch.zeros_like(parameter) for parameter in parameters]
-        self._steps = [torch.zeros((), dtype=torch.float32, device=tensor.device) for tensor in parameters]
+    def _build_state(self, parameter: Tensor) -> Row:
+        return torch.zeros_like(parameter), torch.zeros_like(parameter), parameter.new_zeros((), dtype=torch.float32)
 
-    def step(self) -> None:
-        """Take one step."""
+    def _update(self, rows: list[Row]) -> None:
+        parameters, gradients, first_moments, second_moments, steps = map(list, zip(*rows, strict=True))
         apply = adamw if self._settings.optimizer == "adamw" else adam
         apply(
-            self._parameters,
-            self._gradients,
-            self._first_moments,
-            self._second_moments,
+            parameters,
+            gradients,
+            first_moments,
+            second_moments,
             [],
-            self._steps,
+            steps,
             fused=True,
             lr=self._settings.learning_rate,
             beta1=0.9,
@@ -83,9 +118,6 @@ class Adam:
             amsgrad=False,
             maximize=False,
         )
-
-
-Optimizer = Sgd | Adam
 
 
 def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> Optimizer:
@@ -112,11 +144,21 @@ class LocalTraining:
         self._optimizer = build_optimizer(self._weights, self._gradients, settings)
         self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
         self._seen = 0
+        # For plain SGD, no gradient is the same as 0. FedProx's term gives every weight a gradient.
+        skips = not mu and (settings.optimizer != "sgd" or settings.momentum or settings.weight_decay)
+        self._watched = replica.gradient_views if skips else []
+        self._converted = replica.converted if skips else []
+        self._used: set[Tensor] = set()
 
     def run(self, batches: Iterable[Batch]) -> float:
         """Take one step for each batch, and return the mean loss of their examples."""
-        for batch in batches:
-            self._step(batch)
+        with ExitStack() as hooks:
+            # The ``grad`` of these is never None, because it is a view of the flat gradient.
+            for weight in (each for each, _ in self._watched if each.requires_grad):
+                hook = weight.register_post_accumulate_grad_hook(self._used.add)  # type: ignore[no-untyped-call]
+                hooks.enter_context(hook)
+            for batch in batches:
+                self._step(batch)
         return self._loss.item() / self._seen
 
     def _step(self, batch: Batch) -> None:
@@ -130,7 +172,9 @@ class LocalTraining:
                 self._clip()
             if settings.proximal_mu:
                 self._add_proximal_gradient()
-            self._optimizer.step()
+            weights = (*self._watched, *self._converted)
+            self._optimizer.step([gradient for weight, *_, gradient in weights if weight not in self._used])
+            self._used.clear()
             self._loss += loss.double() * len(batch)
         replica.round_weights()
         self._seen += len(batch)
@@ -148,6 +192,7 @@ class LocalTraining:
             replica.differentiate(loss)
         with torch.no_grad():
             replica.collect()
+        self._used.update(item.tensor for item in self._converted if item.tensor.grad is not None)
         return loss.detach(), weigh_batch(self._objective, outputs, batch.labels)[0] if is_part else 1
 
     def _accumulate(self, batch: Batch) -> Tensor:

@@ -177,7 +177,9 @@ class BatchedModel:
         self._module.zero_grad()
         alone = loss(self._module(features), labels)
         alone.backward()  # type: ignore[no-untyped-call]
-        wanted = [torch.zeros_like(each) if each.grad is None else each.grad.to_dense() for each in weights.values()]
+        wanted = [each.grad.to_dense() for each in weights.values() if each.grad is not None]
+        if len(wanted) < len(weights):  # a stack would apply weight decay to the unused ones
+            return False
         pairs = [
             (losses, alone.detach().expand(2)),
             (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),

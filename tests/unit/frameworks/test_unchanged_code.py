@@ -178,3 +178,32 @@ def test_noise_for_rare_examples_is_secret_beside_dropout(draw):
 def test_checkpointing_for_rare_examples_repeats_the_masks():
     saving = train_rare(lambda layers, rows: checkpoint(layers, rows, use_reentrant=False), 1)
     assert saving == train_rare(lambda layers, rows: layers(rows), 2)
+
+
+class Alternating(nn.Module):
+    """Never uses its first head. The others take turns, as experts do, or else only the last is used."""
+
+    def __init__(self, turns):
+        super().__init__()
+        self.heads = nn.ModuleList(nn.Linear(4, 2) for _ in range(3))
+        self.turns = list(turns)
+
+    def forward(self, rows):
+        return sum(self.heads[index](rows) for index in (self.turns.pop() if self.turns else [2]))
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
+@pytest.mark.parametrize("turns", [[], [[1], [2], [1, 2]]])
+@pytest.mark.parametrize(("name", "options"), [("SGD", {"momentum": 0.9}), ("Adam", {}), ("AdamW", {})])
+def test_weights_without_a_gradient_rest_as_in_torch(name, options, turns, dtype):
+    task = TorchTask("own", lambda: Alternating(turns).to(dtype), None)
+    start, model = task.initial_vector(0), task.build_model()
+    nn.utils.vector_to_parameters(torch.tensor(start, dtype=dtype), model.parameters())
+    optimizer = getattr(torch.optim, name)(model.parameters(), 0.1, weight_decay=0.2, **options)
+    for _ in range(5):
+        optimizer.zero_grad()
+        cross_entropy(model(torch.tensor(ROWS, dtype=dtype)), torch.tensor(TABLE.labels)).backward()
+        optimizer.step()
+    settings = TrainSettings(name.lower(), batch_size=8, epochs=5, weight_decay=0.2, **options)
+    found = task.train_many([start] * 2, [TABLE] * 2, settings, [0, 0])[0].vector
+    np.testing.assert_allclose(found, nn.utils.parameters_to_vector(model.parameters()).detach(), atol=1e-5)
