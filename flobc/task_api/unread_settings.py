@@ -56,8 +56,8 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
                 f"--{name.replace('_', '-')} has no effect on {task.name}, because its training loop does not read "
                 f"settings.{needed}; apply it in the loop or its optimizer, or leave it out."
             )
-            # A task's defaults may merely describe its loop. FedProx is a request wherever it is set.
-            is_request = name == "proximal_mu" or getattr(settings, name) != _list_own(task)[name]
+            # A task's defaults may merely describe its loop. These two are requests wherever they are set.
+            is_request = name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_own(task)[name]
             if settings.round == 1 and is_request:
                 raise UsageError(sentence)
             _warn_once(sentence)

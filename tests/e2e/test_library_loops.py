@@ -435,3 +435,14 @@ def test_a_trainer_of_transformers_keeps_its_noise_secret_and_refuses_by_name(tm
             run(task=task, rounds=1, **SMALL, **options)
     with pytest.raises(FlobcError, match="stored checkpoint"):
         task.train_with_state(one[0], TEXTS, task.default_settings, 0, b"damaged")
+
+
+@pytest.mark.parametrize("library", ["lightning", "keras", "transformers"])
+def test_invalid_micro_batches_in_the_loop_of_a_library(keras, tmp_path, library):
+    settings = TrainSettings(batch_size=4, steps=1, micro_batch_size=2)
+    if library == "transformers":
+        task = build_transformers_task(tmp_path, settings, {})
+    else:
+        task = replace(import_module(f"examples.{library}_task").task, default_settings=settings)
+    with pytest.raises(FlobcError, match="--micro-batch-size has no effect"):
+        run(task=task, rounds=1, **SMALL)
