@@ -49,6 +49,7 @@ from flobc.task_api.capabilities import (
 )
 from flobc.task_api.task import Task
 from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, decode_train_settings, encode_train_settings
+from flobc.task_api.unread_settings import list_model_settings
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code, warn_of_other_versions
 from flobc.text.did_you_mean import suggest
@@ -572,24 +573,26 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int
 
 def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen."""
-    return _fit_codec(fit_rate(settings, task), task, model)
+    return _fit_codec(fit_training(settings, task), task, model)
 
 
-def fit_rate(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
-    """Return the settings with the model's learning rate, if it has one and the user chose none."""
-    if settings.sources.get("learning_rate") == TASK and (rate := task.model_info().learning_rate):
-        training = dataclasses.replace(settings.training, learning_rate=rate)
-        sources = {**settings.sources, "learning_rate": _MODEL}
-        settings = dataclasses.replace(settings, training=training, sources=sources)
-    return settings
+def fit_training(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
+    """Return the settings with the model's optimizer and learning rate, if it has them and the user chose none."""
+    brought = list_model_settings(task.model_info())
+    taken = {name: value for name, value in brought.items() if settings.sources.get(name) == TASK}
+    sources = {**settings.sources, **dict.fromkeys(taken, _MODEL)}
+    return dataclasses.replace(settings, training=dataclasses.replace(settings.training, **taken), sources=sources)
 
 
 def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
     """Return whether new settings, once fitted to the model, equal those of a stored run."""
-    if (stored.sources.get("learning_rate"), fresh.sources.get("learning_rate")) == (_MODEL, TASK):
-        # The task may need data to describe its model, and does not know yet where it is.
-        training = dataclasses.replace(fresh.training, learning_rate=stored.training.learning_rate)
-        fresh = dataclasses.replace(fresh, training=training)
+    # The task may need data to describe its model, and does not know yet where it is.
+    taken = {
+        name: value
+        for name, value in vars(stored.training).items()
+        if (stored.sources.get(name), fresh.sources.get(name)) == (_MODEL, TASK)
+    }
+    fresh = dataclasses.replace(fresh, training=dataclasses.replace(fresh.training, **taken))
     return _fit_codec(stored, task, model) == _fit_codec(fresh, task, model)
 
 

@@ -42,7 +42,7 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.device import set_device
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
-from flobc.preparation.resolve import describe_settings, end_at, fit_rate
+from flobc.preparation.resolve import describe_settings, end_at, fit_training
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
@@ -161,7 +161,7 @@ def run_chain(
         with closing(simulation):
             simulation.run(settings.rounds)
         if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
-            save_settings(root, end_at(fit_rate(settings, task), simulation.state.height))
+            save_settings(root, end_at(fit_training(settings, task), simulation.state.height))
         results["head"] = simulation.state.head_digest.hex()
         blocks = map(stores.blocks.get, range(1, simulation.state.height + 1))
         return RunResult(
@@ -296,7 +296,7 @@ def open_stores(
         stores = dataclasses.replace(build_memory_stores(prepared.genesis, keeps_payloads=keeps), noise_key=noise_key)
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
-    settings = fit_rate(settings, prepared.task)  # so that a resumed run shows and compares the rate in force
+    settings = fit_training(settings, prepared.task)  # so that a resumed run shows and compares the rate in force
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
         if scenario is not None or not is_run_directory(root):

@@ -93,6 +93,7 @@ class ModelInfo:
         learning_rate: The rate of an optimizer that is part of the model, as in Lightning, or one that suits this
             model. A new chain takes it instead of that of the task's ``default_settings``.
         files: The name and digest of each file of an exported folder that the chain certifies, such as a tokenizer.
+        has_own_optimizer: Whether the model or its library brings the optimizer. A new chain then states ``own``.
 
     Examples:
         >>> from flobc import ModelInfo, TensorInfo
@@ -105,6 +106,7 @@ class ModelInfo:
     embeddings: tuple[str, ...] = ()
     learning_rate: float | None = None
     files: tuple[tuple[str, bytes], ...] = ()
+    has_own_optimizer: bool = False
 
     @cached_property
     def size(self) -> int:

@@ -10,8 +10,8 @@ from typing import Any
 
 from flobc.errors import UsageError
 from flobc.task_api.capabilities import LoopDeclaringTask, SuggestingTask, has_capability
-from flobc.task_api.task import Task
-from flobc.task_api.train_settings import TrainSettings, list_train_settings
+from flobc.task_api.task import ModelInfo, Task
+from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
 
 logger = logging.getLogger(__name__)
 
@@ -63,10 +63,15 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
             _warn_once(sentence)
 
 
+def list_model_settings(info: ModelInfo) -> dict[str, Any]:
+    """Return the settings that a model brings. They replace those of its task."""
+    brought = {"learning_rate": info.learning_rate, "optimizer": info.has_own_optimizer and OWN_OPTIMIZER}
+    return {name: value for name, value in brought.items() if value}
+
+
 def _list_own(task: Task) -> dict[str, object]:
-    """Return the settings of a run without options. The rate of a model's own optimizer replaces the task's."""
-    rate = task.model_info().learning_rate or task.default_settings.learning_rate
-    return list_train_settings(task.default_settings) | {"learning_rate": rate}
+    """Return the settings of a run without options."""
+    return list_train_settings(task.default_settings) | list_model_settings(task.model_info())
 
 
 def _list_asked(task: Task, settings: TrainSettings) -> list[str]:

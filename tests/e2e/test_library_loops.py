@@ -62,6 +62,7 @@ def test_a_step_equals_that_of_keras(keras, normalization):
     task = replace(import_module("examples.keras_task").task, build_model=build)
     examples = task.load(DataSource()).train[:32]
     spec = build_model_spec(task.model_info(), 1024)
+    assert not task.model_info().has_own_optimizer
     starts = [task.initial_vector(seed) for seed in (1, 2)]
     results = task.train_many(starts, [examples] * 2, TrainSettings(), [0, 0])
     for start, result in zip(starts, results, strict=True):
@@ -91,6 +92,7 @@ def test_lightning_trains_its_module_and_refuses_what_it_does_not_apply():
     for options, message in (
         ({"weight_decay": 0.1}, "--weight-decay has no effect"),
         ({"learning_rate": 0.1}, "--learning-rate has no effect"),
+        ({"optimizer": "sgd"}, "--optimizer has no effect"),
         ({"warmup_rounds": 2}, "--warmup-rounds has no effect"),
         ({"dp_epsilon": 8, "task_noise": "secret"}, "training_step"),
     ):
@@ -172,6 +174,7 @@ def test_the_genesis_states_the_rate_with_which_lightning_trains(tmp_path, caplo
 
     genesis = run(task=build_task(0.03), rounds=1, directory=tmp_path, **SMALL).state.genesis
     assert {decode_train_settings(genesis.training).learning_rate} == set(used) == {0.03}
+    assert decode_train_settings(genesis.training).optimizer == "own"
     assert caplog.text.count("learning rate 0.03 of the model's own optimizer") == 1
     assert run(task=build_task(0.03), directory=tmp_path, rounds=2).state.height == 2
     with pytest.raises(FlobcError, match=r"own learning rate is 0\.05"):
@@ -203,6 +206,7 @@ def run_interrupted(task, directory):
     options = SMALL | {"trainers": 1, "preset": "fedavg", "codec": "float32", "directory": directory}
     first = run(task=task, rounds=2, **options).prepared.initial_model
     result = run(task=replace(task), rounds=3, directory=directory)
+    assert decode_train_settings(result.state.genesis.training).optimizer == "own"
     return task.restore_model(first, result.state.genesis.model).train(), result.model
 
 

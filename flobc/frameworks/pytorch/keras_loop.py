@@ -20,6 +20,7 @@ from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.objectives import Measure
 from flobc.frameworks.pytorch.placement import find_device
 from flobc.task_api.task import TrainSettings
+from flobc.task_api.train_settings import OWN_OPTIMIZER
 
 _REFUSED = ("x", "y", "sample_weight", "batch_size", "shuffle", "validation_split", "initial_epoch", "steps_per_epoch")
 _SEED_BITS = 30
@@ -35,6 +36,10 @@ class KerasLoop(LibraryLoop):
     loss: Measure
     name = "Keras's fit"
     limit = "epochs"
+
+    def has_own_optimizer(self, module: Any) -> bool:
+        """Return whether the model is compiled."""
+        return bool(unwrap_keras(module).compiled)
 
     def find_learning_rate(self, module: Any) -> float | None:
         """Return the rate of the compiled optimizer; of a schedule, its peak if it names one, or its first rate."""
@@ -81,6 +86,8 @@ class KerasLoop(LibraryLoop):
 
 def _build_optimizer(settings: TrainSettings) -> Any:
     """Return the optimizer that the settings name. In Keras, all weight decay is that of AdamW."""
+    if settings.optimizer == OWN_OPTIMIZER:
+        raise UsageError("The task states its own optimizer, but its Keras model has none; call its compile().")
     common = {"learning_rate": settings.learning_rate, "global_clipnorm": settings.clip_norm or None}
     if settings.optimizer == "sgd":
         return keras.optimizers.SGD(momentum=settings.momentum, **common)

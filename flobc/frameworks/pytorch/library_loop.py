@@ -96,6 +96,10 @@ class LibraryLoop(ABC):
     name: str
     limit: str
 
+    def has_own_optimizer(self, _module: Any) -> bool:
+        """Return whether the user's code chooses the optimizer, instead of the settings."""
+        return True
+
     @abstractmethod
     def find_learning_rate(self, module: Any) -> float | None:
         """Return the rate of the user's optimizer, if it has one. This may change the module. **Raises** UsageError."""

@@ -242,7 +242,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 info = replace(describe_module(module, moving), files=self._digest_files(module))
                 if (loop := self._build_library_loop()) is not None:
                     with own_randomness(0):
-                        info = replace(info, learning_rate=loop.find_learning_rate(self._build_placed()))
+                        rate = loop.find_learning_rate(self._build_placed())
+                    info = replace(info, learning_rate=rate, has_own_optimizer=loop.has_own_optimizer(module))
                 self._info = info
             return self._info
 
