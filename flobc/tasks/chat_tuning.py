@@ -5,12 +5,13 @@ from __future__ import annotations
 import hashlib
 import inspect
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 import torch
 from torch import nn
 
@@ -43,6 +44,8 @@ _BATCH_SIZE = 8
 """The default of trl."""
 _STEPS = 20
 """With fewer, a round spends more time on scoring than on training."""
+_SCORED_TOKENS = 256
+"""Short chats share a pass of so many tokens. On a CPU, a token then costs 0.7 as much as in a chat of 55 alone."""
 _KEPT = "logits_to_keep"
 _NEW_TOKENS = 256
 """An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
@@ -95,19 +98,19 @@ class ChatTask(DataTask):
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
         """Return the loss and the accuracy of the answers' tokens. **Shapes**: ``vector`` (D,).
 
-        Each chat is computed by itself, and only once for the last model. The results by site and their bootstrap ask
-        for the same chats dozens of times.
+        The last model's results are kept for each chat. The results by site and their bootstrap ask for the same chats
+        dozens of times.
         """
         digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
         scored = self._scored
         self._scored = scored = scored if scored[0] == digest else (digest, {})
         known = scored[1]
         keys = [examples[row : row + 1].digest() for row in range(len(examples))]
-        if missing := {key: row for row, key in enumerate(keys) if key not in known}:
+        if not known.keys() >= set(keys):  # all anew, because the last bits depend on which chats share a pass
             with self._explained(examples):
                 module = self._replica(vector, examples, seed=0).module.eval()
-                new = examples[np.array([*missing.values()])]
-                known.update(zip(missing, _score_each(module, new, skips_prompts=self._skips_prompts), strict=True))
+                known = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
+            scored[1].update(known)
         evaluation = _summarise([known[key] for key in keys])
         return evaluation, evaluation.accuracy
 
@@ -207,16 +210,24 @@ def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, 
 
 
 def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
-    found = []
-    for chat in load_batch(examples, find_device(module), None).split(1):
-        batch = _trim(chat, skips_prompts=skips_prompts)
-        labels = require_tensor(batch.labels)[0, 1:]
+    found: dict[int, Sums] = {}
+    for rows in _group_by_length(np.sum(examples.features["attention_mask"], axis=1)):
+        batch = _trim(load_batch(examples[rows], find_device(module), None), skips_prompts=skips_prompts)
         with torch.no_grad():
-            scores = batch.feed(module, feeds_labels=True).logits[0, :-1][labels != IGNORED].float()
-        labels = labels[labels != IGNORED]
-        loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
-        found.append((len(labels), float(loss), int((scores.argmax(1) == labels).sum())))
-    return found
+            logits = batch.feed(module, feeds_labels=True).logits[:, :-1]
+        for row, outputs, targets in zip(rows.tolist(), logits, require_tensor(batch.labels)[:, 1:], strict=True):
+            scores, labels = outputs[targets != IGNORED].float(), targets[targets != IGNORED]
+            loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
+            found[row] = (len(labels), float(loss), int((scores.argmax(1) == labels).sum()))
+    return [found[row] for row in range(len(examples))]
+
+
+def _group_by_length(lengths: npt.NDArray[np.int64]) -> Iterator[npt.NDArray[np.int64]]:
+    """Yield the rows of each pass. Their lengths are similar, so there is little padding."""
+    rows = np.argsort(-lengths, kind="stable")
+    while len(rows):
+        group, rows = np.split(rows, [max(1, _SCORED_TOKENS // lengths[rows[0]])])
+        yield group
 
 
 def _summarise(chats: Sequence[Sums]) -> Evaluation:

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from flobc import DataSource, Splits, TrainSettings, get_task, run
+from flobc import DataSource, Examples, Splits, TrainSettings, get_task, run
 from flobc.cli.main import main
 from flobc.data.task_uri import TaskUri
 from flobc.errors import DataError, UsageError, VerificationError
@@ -178,6 +178,18 @@ def test_the_rehearsal_says_what_verify_will_not_confirm(base, caplog, start):
     task = build_hugging_face_task("t", base, None, kind="CausalLM", adapter=adapter)
     task.rehearse_export(build_model_spec(task.model_info(), 1024), None)
     assert ("will confirm only the vector" in caplog.text) == (start == "pissa")
+
+
+def test_chats_that_share_a_pass_keep_their_own_scores(base):
+    task = get_task(TASK)
+    tokens = np.random.default_rng(0).integers(2, 9, (4, 100))
+    mask = np.arange(100) < np.array([[5], [100], [9], [70]])
+    labels = np.where(mask & (np.arange(100) > np.array([[1], [80], [6], [3]])), tokens, -100)
+    chats = Examples({"input_ids": tokens, "attention_mask": mask.astype(int)}, labels)
+    vector = task.initial_vector(0)
+    task.measure(vector, chats)
+    for chat in (chats[row : row + 1] for row in range(4)):
+        assert task.measure(vector, chat)["loss"] == pytest.approx(task.evaluate(vector, chat).loss, rel=1e-5)
 
 
 def test_a_site_checks_a_study_on_chats(tmp_path):
