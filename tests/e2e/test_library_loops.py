@@ -450,3 +450,98 @@ def test_invalid_micro_batches_in_the_loop_of_a_library(keras, tmp_path, library
         task = replace(import_module(f"examples.{library}_task").task, default_settings=settings)
     with pytest.raises(FlobcError, match="--micro-batch-size has no effect"):
         run(task=task, rounds=1, **SMALL)
+
+
+def assert_rounds_equal_one_training(task, examples):
+    """Three rounds of an epoch give the weights of one round of three epochs."""
+    whole = replace(task, default_settings=replace(task.default_settings, epochs=3))
+    np.testing.assert_allclose(
+        train_rounds(task, examples, [0] * 3)[-1], train_rounds(whole, examples, [0])[-1], atol=1e-5
+    )
+
+
+@pytest.mark.parametrize("place", ["attribute", "buffer", "callback", "optimizer", "mode"])
+def test_a_warm_up_that_lightning_does_not_know_continues(place):
+    lightning = import_module("lightning")
+
+    class Annealing(lightning.Callback):
+        epochs = 0
+
+        def on_train_epoch_start(self, trainer, module):
+            self.epochs += place == "callback"
+            module.factor = self.epochs
+
+    class Module(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.automatic_optimization = False
+            self.layers = nn.Sequential(nn.BatchNorm1d(4), nn.Linear(4, 2))
+            self._beta = 0.1
+            self.register_buffer("scale", torch.zeros(2), persistent=False)
+
+        def forward(self, rows):
+            return self.layers(rows)
+
+        def training_step(self, batch):
+            self._beta += place == "attribute"
+            self.scale += place == "buffer"
+            loss = nn.functional.cross_entropy(self(batch[0]), batch[1])
+            self.manual_backward(loss * (self._beta + self.scale[0] + self.factor))
+            for optimizer in self.optimizers():
+                optimizer.param_groups[0]["lr"] *= 1 + (place == "optimizer")
+                optimizer.step()
+                optimizer.zero_grad()
+            if place == "mode" and self.current_epoch == 0:
+                self.layers[0].eval()
+
+        def configure_optimizers(self):
+            return [torch.optim.SGD(layer.parameters(), 0.1, 0.9) for layer in self.layers]
+
+    assert_rounds_equal_one_training(
+        TorchTask("own", Module, split(TABLE), fit_options={"callbacks": Annealing()}), TABLE
+    )
+
+
+@pytest.mark.parametrize("place", ["attribute", "variable", "accumulation", "frozen"])
+def test_a_warm_up_that_keras_does_not_know_continues(keras, place):
+    class Model(keras.Sequential):
+        beta = 1
+
+        def compute_loss(self, *arguments, **options):
+            self.beta += place == "attribute"
+            self.count.assign_add(int(place == "variable"))
+            return super().compute_loss(*arguments, **options) * (self.beta + int(self.count.value))
+
+    class Freezing(keras.callbacks.Callback):
+        def on_epoch_end(self, epoch, logs=None):
+            if place == "frozen" and epoch == 0:
+                self.model.layers[0].trainable = False
+
+    def build():
+        model = Model([keras.layers.Dense(3), keras.layers.Dense(2, "softmax")])
+        model.count = model.add_weight(shape=(), initializer="zeros", dtype="int32", trainable=False)
+        model.build((None, 4))
+        optimizer = keras.optimizers.SGD(0.1, 0.5, gradient_accumulation_steps=2 if place == "accumulation" else None)
+        model.compile(optimizer, "sparse_categorical_crossentropy")
+        return model
+
+    loss = keras.losses.SparseCategoricalCrossentropy()
+    task = TorchTask("own", build, split(TABLE), loss=loss, fit_options={"callbacks": Freezing()})
+    assert_rounds_equal_one_training(task, TABLE)
+
+
+def test_a_callback_of_transformers_keeps_its_numbers(tmp_path):
+    class Counting(import_module("transformers").TrainerCallback):
+        steps = 0
+
+        def on_step_end(self, args, state, control, model, **_):
+            self.steps += 1
+            model.classifier.bias.data += self.steps
+
+    def build_trainer(model, dataset):
+        trainer = task.build_trainer(model, dataset)
+        trainer.add_callback(Counting())
+        return trainer
+
+    task = build_transformers_task(tmp_path, TrainSettings(batch_size=4), {})
+    assert_rounds_equal_one_training(replace(task, build_trainer=build_trainer), TEXTS[:8])

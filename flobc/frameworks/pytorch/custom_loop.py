@@ -17,7 +17,7 @@ from flobc.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.frameworks.pytorch.keras_models import KerasModule
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Progress, Round, warn_once
 from flobc.frameworks.pytorch.lightning_modules import LightningLoop, find_lightning
-from flobc.frameworks.pytorch.model_factory import ModelFactory
+from flobc.frameworks.pytorch.model_factory import ModelFactory, has_large_base
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.task_api.task import Examples, ModelInfo, Vector
 from flobc.task_api.train_settings import TrainSettings
@@ -120,8 +120,9 @@ def lending(replica: FlatModule) -> Iterator[None]:
 
     The loop may draw random numbers, so other trainings that draw wait until it ends. It may also freeze weights.
 
-    **Raises** UsageError if it unfreezes and trains a weight that is not part of the chain's model.
+    **Raises** UsageError if it replaces a parameter, or changes a tensor that is frozen in the chain's model.
     """
+    named = _name_parameters(replica.module)
     learnt = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
     for parameter in learnt:
         parameter.grad = None  # the loop may begin without ``zero_grad``
@@ -137,9 +138,31 @@ def lending(replica: FlatModule) -> Iterator[None]:
     finally:
         for parameter, needs_gradient in learnt.items():
             parameter.requires_grad_(needs_gradient)
-    if has_unfrozen and (changed := replica.find_changed()):
+    _compare_parameters(named, _name_parameters(replica.module))
+    # The digests of a large base take as long as a step. The task checks them once, after its first training.
+    if changed := replica.find_changed(only_buffers=has_large_base(replica.module) and not has_unfrozen):
         raise UsageError(
             f"Training changes the tensor {changed}, which is frozen in the chain's model; build it with "
-            "requires_grad=True, and let the loop freeze it at first."
+            "requires_grad=True, and let the loop freeze it at first, or let forward change it in every step."
         )
     replica.collect_weights()
+
+
+def _name_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
+    """Return the parameters by their names in the state dict, which wrappers for checkpointing or FSDP2 keep."""
+    return {name: each for name, each in module.state_dict(keep_vars=True).items() if isinstance(each, nn.Parameter)}
+
+
+def _compare_parameters(before: dict[str, nn.Parameter], after: dict[str, nn.Parameter]) -> None:
+    """Check that a loop has trained the chain's model. **Raises** UsageError."""
+    # Only the last part of a name counts, because a wrapper such as torch.compile changes the others.
+    present = {(name.rpartition(".")[2], id(each)) for name, each in after.items()}
+    for name, parameter in before.items():
+        if (name.rpartition(".")[2], id(parameter)) not in present:
+            raise UsageError(
+                f"Training replaces the parameter {name}, so an update would not hold the trained model; change "
+                "layers in build_model, and weights in place, as with copy_."
+            )
+    known = set(map(id, before.values()))
+    if added := [name for name, each in after.items() if each.requires_grad and id(each) not in known]:
+        warn_once(f"Training adds the parameter {added[0]}, which is lost after each round; create it in build_model.")

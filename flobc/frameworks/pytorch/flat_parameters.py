@@ -110,10 +110,11 @@ class FlatModule:
                 self._shared.append(tensor)
                 yield shared
 
-    def find_changed(self) -> str | None:
+    def find_changed(self, *, only_buffers: bool = False) -> str | None:
         """Return the name of a shared tensor that no longer matches its digest in the genesis, or None."""
         state = self.module.state_dict(keep_vars=True)
-        return next((each.name for each in self._shared if compute_digest(state[each.name]) != each.digest), None)
+        checked = (each for each in self._shared if not (only_buffers and isinstance(state[each.name], nn.Parameter)))
+        return next((each.name for each in checked if compute_digest(state[each.name]) != each.digest), None)
 
     def load(self, vector: Vector, seed: int = 0) -> None:
         """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""

@@ -14,7 +14,8 @@ from torch import Tensor, nn
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.batches import Batches
 from flobc.frameworks.pytorch.determinism import own_randomness
-from flobc.frameworks.pytorch.keras_models import list_layers, list_seeds, unwrap_keras, using_keras_device
+from flobc.frameworks.pytorch.kept_attributes import KeptAttributes
+from flobc.frameworks.pytorch.keras_models import list_layers, list_seeds, unwrap_keras, using_keras_device, wrap_keras
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
 from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.objectives import Measure
@@ -23,6 +24,7 @@ from flobc.task_api.task import TrainSettings
 from flobc.task_api.train_settings import OWN_OPTIMIZER
 
 _REFUSED = ("x", "y", "sample_weight", "batch_size", "shuffle", "validation_split", "initial_epoch", "steps_per_epoch")
+_RUNNING = ("built", "history", "training")
 _SEED_BITS = 30
 """Keras adds the two numbers of a generator's state as int32."""
 
@@ -144,6 +146,11 @@ class _RoundCallback(keras.callbacks.Callback):  # type: ignore[misc]
             self._resume_optimizer(optimizer, self._checkpoint.get((name, type(optimizer).__name__), []))
         for callback, attributes in zip(self._others, self._checkpoint.get("callbacks", ()), strict=False):
             vars(callback).update(attributes)
+        layers = {str(index): layer for index, layer in enumerate(list_layers(self.model))}
+        self._attributes = KeptAttributes(wrap_keras(self.model), layers, self._round.progress, _is_of_keras)
+        for layer, is_trained in zip(layers.values(), self._checkpoint.get("trainable", ()), strict=False):
+            if layer.trainable != is_trained:  # the setter also changes the layers and weights inside
+                layer.trainable = is_trained
 
     def _seed_layers(self) -> None:
         """Continue the layers' generators, or else shift all by one random number, so that equal seeds stay equal."""
@@ -188,10 +195,16 @@ class _RoundCallback(keras.callbacks.Callback):  # type: ignore[misc]
         for name, optimizer in _list_optimizers(self.model).items():
             if optimizer.built:
                 self._checkpoint[name, type(optimizer).__name__] = _read_values(optimizer.variables)
+        self._attributes.store()
+        self._checkpoint["trainable"] = [layer.trainable for layer in list_layers(self.model)]
         self._checkpoint["seeds"] = _read_values(list_seeds(self.model))
         self._checkpoint["callbacks"] = [
             {name: value for name, value in vars(each).items() if _is_numeric(value)} for each in self._others
         ]
+
+
+def _is_of_keras(attribute: str) -> bool:
+    return attribute.startswith(("_", "stop_")) or attribute.endswith("_function") or attribute in _RUNNING
 
 
 def _read_values(variables: list[Any]) -> list[Tensor]:

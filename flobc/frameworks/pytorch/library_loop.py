@@ -34,6 +34,7 @@ class Progress:
 
     checkpoint: dict[Any, Any] = field(default_factory=dict)
     counters: dict[str, Tensor] = field(default_factory=dict)
+    attributes: dict[str, dict[str, Any]] = field(default_factory=dict)
     generators: GeneratorStates | None = None
     has_ended: bool = False
 

@@ -7,7 +7,7 @@ import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from typing import Any
 
@@ -17,6 +17,7 @@ from torch.optim import Optimizer
 
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.batches import Batch, Batches
+from flobc.frameworks.pytorch.kept_attributes import KeptAttributes, name_owners
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
 from flobc.frameworks.pytorch.nested_labels import NestedLabels, map_tensors
 from flobc.frameworks.pytorch.placement import find_device
@@ -119,9 +120,11 @@ class LightningLoop(LibraryLoop):
             on_train_start=hooks.resume,
             on_before_optimizer_step=hooks.add_proximal_gradient,
             on_train_epoch_end=hooks.count_epoch,
+            on_train_end=hooks.store_attributes,
         )
         stored = this.progress.checkpoint
         trainer.strategy.checkpoint = stored
+        trainer.strategy.on_train_start = partial(hooks.resume_attributes, trainer, module)  # after the module's hook
         try:
             validation = self.options.get("val_dataloaders")
             trainer.fit(module, _Loader(this.open_epoch()), validation, ckpt_path=_CHECKPOINT if stored else None)
@@ -178,6 +181,14 @@ class _RoundHooks:
         if checkpoint := self._round.progress.checkpoint:
             for name, weight in module.named_parameters():
                 weight.requires_grad_(name not in checkpoint["frozen_parameters"])
+
+    def resume_attributes(self, trainer: Any, module: nn.Module) -> None:
+        inherited = vars(find_lightning(module).LightningModule()).keys() - {"training"}
+        owners = name_owners(module, trainer.callbacks)
+        self._attributes = KeptAttributes(module, owners, self._round.progress, lambda name: name in inherited)
+
+    def store_attributes(self, *_: object) -> None:
+        self._attributes.store()
 
     def count_epoch(self, trainer: Any, _module: object) -> None:
         self._epochs += 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import tempfile
+import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,7 @@ from torch import nn
 from torch.utils.data import Dataset
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.frameworks.pytorch.kept_attributes import KeptAttributes, name_owners
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, warn_once
 from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.placement import find_device, list_devices
@@ -53,7 +55,7 @@ class TransformersLoop(LibraryLoop):
         trainer.remove_callback(transformers.PrinterCallback)
         trainer.remove_callback(transformers.ProgressCallback)
         transformers.logging.disable_progress_bar()  # type: ignore[no-untyped-call]  # each checkpoint would draw one
-        trainer.add_callback(_RoundCallback(this))
+        trainer.add_callback(_RoundCallback(this, trainer))
         with tempfile.TemporaryDirectory(prefix="flobc-trainer-") as directory:
             trainer.args.output_dir = directory  # trainers of one machine must not share checkpoints
             trainer.args.save_strategy = transformers.trainer_utils.SaveStrategy.NO
@@ -115,10 +117,17 @@ def _write_checkpoint(trainer: Any, this: Round, directory: Path) -> str | None:
 class _RoundCallback(transformers.TrainerCallback):
     """Stops a training after a round's epochs or optimizer steps, and has it write a checkpoint only then."""
 
-    def __init__(self, this: Round) -> None:
+    def __init__(self, this: Round, trainer: Any) -> None:
         self._round = this
+        self._trainer = weakref.proxy(trainer)  # a cycle would keep its optimizer in memory
         self._steps = 0
         self._epochs = 0
+
+    def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        module = self._trainer.model
+        owners = name_owners(module, self._trainer.callback_handler.callbacks)
+        # The Trainer sets the mode in each step.
+        self._attributes = KeptAttributes(module, owners, self._round.progress, lambda name: name == "training")
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._steps += 1
@@ -135,6 +144,7 @@ class _RoundCallback(transformers.TrainerCallback):
         # Not in on_epoch_end, because early stopping decides in an evaluation between the two.
         self._round.progress.has_ended = control.should_training_stop
         control.should_training_stop = True
+        self._attributes.store()
 
 
 def _open_dataset(module: nn.Module, this: Round) -> Any:

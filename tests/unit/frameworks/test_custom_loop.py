@@ -131,7 +131,7 @@ def test_invalid_loop_that_trains_a_frozen_tensor():
             model[0].weight += 1
 
     task = TorchTask("thawed", build_frozen, load, train_model=thaw)
-    with pytest.raises(UsageError, match=r"changes the tensor 0\.weight .* requires_grad=True"):
+    with pytest.raises(UsageError, match=r"changes the tensor 0\.weight, .* requires_grad=True"):
         task.train(task.initial_vector(0), build_examples(), SETTINGS, 0)
 
 

@@ -207,3 +207,45 @@ def test_weights_without_a_gradient_rest_as_in_torch(name, options, turns, dtype
     settings = TrainSettings(name.lower(), batch_size=8, epochs=5, weight_decay=0.2, **options)
     found = task.train_many([start] * 2, [TABLE] * 2, settings, [0, 0])[0].vector
     np.testing.assert_allclose(found, nn.utils.parameters_to_vector(model.parameters()).detach(), atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda layer: setattr(layer, "weight", nn.Parameter(layer.weight + 1)),
+        lambda layer: layer.load_state_dict({"weight": layer.weight + 1}, strict=False, assign=True),
+        lambda layer: import_module("torch.nn.utils.prune").l1_unstructured(layer, "weight", 0.5),
+        nn.utils.parametrizations.spectral_norm,
+    ],
+)
+def test_invalid_loop_that_replaces_a_weight(change):
+    def loop(model, batches, settings):
+        change(model[2])
+        build_loop()(model, batches, settings)
+
+    with pytest.raises(FlobcError, match=r"replaces the parameter 2\.weight"):
+        train(TorchTask("own", build, None, train_model=loop))
+
+
+def test_a_layer_that_the_loop_adds_is_named(caplog):
+    def loop(model, batches, settings):
+        build_loop()(model.append(nn.PReLU()), batches, settings)
+
+    train(TorchTask("own", build, None, train_model=loop))
+    assert "adds the parameter 3.weight" in caplog.text
+
+
+def test_invalid_change_of_a_frozen_tensor_in_a_later_round():
+    def loop(model, batches, settings):
+        build_loop()(model, batches, settings)
+        model.threshold += settings.round == 2
+
+    def build_with_buffer():
+        model = build()
+        model.register_buffer("threshold", torch.zeros(2))
+        return model
+
+    task = TorchTask("own", build_with_buffer, lambda _: Splits(TABLE, TABLE, TABLE), train_model=loop)
+    vector = train(task)
+    with pytest.raises(FlobcError, match="changes the tensor threshold"):
+        task.train(vector, TABLE, SETTINGS.at_round(1), 0)
