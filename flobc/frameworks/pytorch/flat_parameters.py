@@ -104,7 +104,7 @@ class FlatModule:
         state = self.module.state_dict(keep_vars=True)
         for tensor in info.tensors:
             shared = state[tensor.name] if tensor.kind == "frozen" else None
-            if shared is not None and (isinstance(shared, nn.Parameter) or shared.is_floating_point()):
+            if shared is not None and (shared.is_floating_point() or _is_weight(shared)):
                 if not is_distributed(shared):
                     shared.data = frozen.setdefault(tensor.name, shared.data)
                 self._shared.append(tensor)
@@ -210,6 +210,11 @@ class FlatModule:
     def drawing(self) -> AbstractContextManager[None]:
         """Context manager: reserve the process's default generators for this thread, if the module draws from them."""
         return nullcontext() if self._stream is None else self._stream.drawing()
+
+
+def _is_weight(tensor: Tensor) -> bool:
+    """Return whether a tensor is a parameter, and no counter. Keras keeps its counters as parameters too."""
+    return isinstance(tensor, nn.Parameter) and tensor.numel() > 1
 
 
 def _find_trained_runs(info: ModelInfo, moving: Collection[str]) -> list[tuple[int, int]]:
