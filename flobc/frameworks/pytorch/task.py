@@ -129,8 +129,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     BatchNorm's running mean. Everything else is frozen, and must be equal at all parties.
 
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
-    threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` if
-    nothing else can draw. All other random numbers come from the trainer's secret.
+    threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` in
+    FLoBC's own loop. All other random numbers come from the trainer's secret.
 
     Lightning's ``Trainer`` trains a ``LightningModule``, and ``fit`` a model of Keras. Their optimizers and schedules
     continue from round to round, like those of ``build_trainer`` (`flobc docs other-frameworks`).
@@ -377,8 +377,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         batches = Batches(batch, settings, get_public_seed(seed))
         replica.module.train()
         draws = traits.draws_training or traits.has_dropout
-        # Dropout protects nothing. If it is all that draws, public masks let the run's seed repeat the training.
-        is_repeated = traits.has_dropout and not traits.draws_training
+        # Dropout protects nothing, and public masks let the run's seed repeat the training.
+        is_repeated = traits.has_dropout and isinstance(seed, SecretSeed)
         masks = seeding_dropout(replica.module, get_public_seed(seed)) if is_repeated else nullcontext()
         with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
             arranged = self._arrange(self._hook(replica, batches.select()), len(examples) // settings.batch_size)

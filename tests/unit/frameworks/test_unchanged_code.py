@@ -249,3 +249,14 @@ def test_invalid_change_of_a_frozen_tensor_in_a_later_round():
     vector = train(task)
     with pytest.raises(FlobcError, match="changes the tensor threshold"):
         task.train(vector, TABLE, SETTINGS.at_round(1), 0)
+
+
+@pytest.mark.parametrize("is_reentrant", [False, True])
+def test_checkpointing_in_the_model_keeps_the_public_masks(is_reentrant):
+    class Saving(nn.Sequential):
+        def forward(self, rows):
+            return checkpoint(self[1], self[0](rows), use_reentrant=is_reentrant and self.training)
+
+    found = train(TorchTask("own", lambda: Saving(build()[:1], build()[1:]), None), seed=SecretSeed(3, b"one"))
+    plain = TorchTask("own", lambda: nn.Sequential(build()[:1], build()[1:]), None)
+    np.testing.assert_array_equal(found, train(plain, seed=SecretSeed(3, b"other")))
