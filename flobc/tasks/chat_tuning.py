@@ -210,6 +210,7 @@ def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, 
 
 
 def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
+    assert isinstance(examples.features, Mapping)
     found: dict[int, Sums] = {}
     for rows in _group_by_length(np.sum(examples.features["attention_mask"], axis=1)):
         batch = _trim(load_batch(examples[rows], find_device(module), None), skips_prompts=skips_prompts)
