@@ -62,6 +62,7 @@ def test_a_step_equals_that_of_keras(keras, normalization):
     task = replace(import_module("examples.keras_task").task, build_model=build)
     examples = task.load(DataSource()).train[:32]
     spec = build_model_spec(task.model_info(), 1024)
+    assert not task.model_info().has_own_optimizer
     starts = [task.initial_vector(seed) for seed in (1, 2)]
     results = task.train_many(starts, [examples] * 2, TrainSettings(), [0, 0])
     for start, result in zip(starts, results, strict=True):
@@ -91,6 +92,7 @@ def test_lightning_trains_its_module_and_refuses_what_it_does_not_apply():
     for options, message in (
         ({"weight_decay": 0.1}, "--weight-decay has no effect"),
         ({"learning_rate": 0.1}, "--learning-rate has no effect"),
+        ({"optimizer": "sgd"}, "--optimizer has no effect"),
         ({"warmup_rounds": 2}, "--warmup-rounds has no effect"),
         ({"dp_epsilon": 8, "task_noise": "secret"}, "training_step"),
     ):
@@ -172,6 +174,7 @@ def test_the_genesis_states_the_rate_with_which_lightning_trains(tmp_path, caplo
 
     genesis = run(task=build_task(0.03), rounds=1, directory=tmp_path, **SMALL).state.genesis
     assert {decode_train_settings(genesis.training).learning_rate} == set(used) == {0.03}
+    assert decode_train_settings(genesis.training).optimizer == "own"
     assert caplog.text.count("learning rate 0.03 of the model's own optimizer") == 1
     assert run(task=build_task(0.03), directory=tmp_path, rounds=2).state.height == 2
     with pytest.raises(FlobcError, match=r"own learning rate is 0\.05"):
@@ -203,6 +206,7 @@ def run_interrupted(task, directory):
     options = SMALL | {"trainers": 1, "preset": "fedavg", "codec": "float32", "directory": directory}
     first = run(task=task, rounds=2, **options).prepared.initial_model
     result = run(task=replace(task), rounds=3, directory=directory)
+    assert decode_train_settings(result.state.genesis.training).optimizer == "own"
     return task.restore_model(first, result.state.genesis.model).train(), result.model
 
 
@@ -435,3 +439,109 @@ def test_a_trainer_of_transformers_keeps_its_noise_secret_and_refuses_by_name(tm
             run(task=task, rounds=1, **SMALL, **options)
     with pytest.raises(FlobcError, match="stored checkpoint"):
         task.train_with_state(one[0], TEXTS, task.default_settings, 0, b"damaged")
+
+
+@pytest.mark.parametrize("library", ["lightning", "keras", "transformers"])
+def test_invalid_micro_batches_in_the_loop_of_a_library(keras, tmp_path, library):
+    settings = TrainSettings(batch_size=4, steps=1, micro_batch_size=2)
+    if library == "transformers":
+        task = build_transformers_task(tmp_path, settings, {})
+    else:
+        task = replace(import_module(f"examples.{library}_task").task, default_settings=settings)
+    with pytest.raises(FlobcError, match="--micro-batch-size has no effect"):
+        run(task=task, rounds=1, **SMALL)
+
+
+def assert_rounds_equal_one_training(task, examples):
+    """Three rounds of an epoch give the weights of one round of three epochs."""
+    whole = replace(task, default_settings=replace(task.default_settings, epochs=3))
+    np.testing.assert_allclose(
+        train_rounds(task, examples, [0] * 3)[-1], train_rounds(whole, examples, [0])[-1], atol=1e-5
+    )
+
+
+@pytest.mark.parametrize("place", ["attribute", "buffer", "callback", "optimizer", "mode"])
+def test_a_warm_up_that_lightning_does_not_know_continues(place):
+    lightning = import_module("lightning")
+
+    class Annealing(lightning.Callback):
+        epochs = 0
+
+        def on_train_epoch_start(self, trainer, module):
+            self.epochs += place == "callback"
+            module.factor = self.epochs
+
+    class Module(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.automatic_optimization = False
+            self.layers = nn.Sequential(nn.BatchNorm1d(4), nn.Linear(4, 2))
+            self._beta = 0.1
+            self.register_buffer("scale", torch.zeros(2), persistent=False)
+
+        def forward(self, rows):
+            return self.layers(rows)
+
+        def training_step(self, batch):
+            self._beta += place == "attribute"
+            self.scale += place == "buffer"
+            loss = nn.functional.cross_entropy(self(batch[0]), batch[1])
+            self.manual_backward(loss * (self._beta + self.scale[0] + self.factor))
+            for optimizer in self.optimizers():
+                optimizer.param_groups[0]["lr"] *= 1 + (place == "optimizer")
+                optimizer.step()
+                optimizer.zero_grad()
+            if place == "mode" and self.current_epoch == 0:
+                self.layers[0].eval()
+
+        def configure_optimizers(self):
+            return [torch.optim.SGD(layer.parameters(), 0.1, 0.9) for layer in self.layers]
+
+    assert_rounds_equal_one_training(
+        TorchTask("own", Module, split(TABLE), fit_options={"callbacks": Annealing()}), TABLE
+    )
+
+
+@pytest.mark.parametrize("place", ["attribute", "variable", "accumulation", "frozen"])
+def test_a_warm_up_that_keras_does_not_know_continues(keras, place):
+    class Model(keras.Sequential):
+        beta = 1
+
+        def compute_loss(self, *arguments, **options):
+            self.beta += place == "attribute"
+            self.count.assign_add(int(place == "variable"))
+            return super().compute_loss(*arguments, **options) * (self.beta + int(self.count.value))
+
+    class Freezing(keras.callbacks.Callback):
+        def on_epoch_end(self, epoch, logs=None):
+            if place == "frozen" and epoch == 0:
+                self.model.layers[0].trainable = False
+
+    def build():
+        model = Model([keras.layers.Dense(3), keras.layers.Dense(2, "softmax")])
+        model.count = model.add_weight(shape=(), initializer="zeros", dtype="int32", trainable=False)
+        model.build((None, 4))
+        optimizer = keras.optimizers.SGD(0.1, 0.5, gradient_accumulation_steps=2 if place == "accumulation" else None)
+        model.compile(optimizer, "sparse_categorical_crossentropy")
+        return model
+
+    loss = keras.losses.SparseCategoricalCrossentropy()
+    task = TorchTask("own", build, split(TABLE), loss=loss, fit_options={"callbacks": Freezing()})
+    assert_rounds_equal_one_training(task, TABLE)
+
+
+def test_a_callback_of_transformers_keeps_its_numbers(tmp_path):
+    class Counting(import_module("transformers").TrainerCallback):
+        steps = 0
+
+        def on_step_end(self, args, state, control, model, **_):
+            self.steps += 1
+            model.classifier.bias.data += self.steps
+
+    def build_trainer(model, dataset):
+        trainer = task.build_trainer(model, dataset)
+        trainer.add_callback(Counting())
+        return trainer
+
+    task = build_transformers_task(tmp_path, TrainSettings(batch_size=4), {})
+    assert_rounds_equal_one_training(replace(task, build_trainer=build_trainer), TEXTS[:8])

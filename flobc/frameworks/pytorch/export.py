@@ -1,8 +1,8 @@
 """Export certified models for other programs, with the tensor names and dtypes of the original module.
 
 **Theory of operation.** A new chain rehearses its export. It moves the weights, writes them, builds or loads the model
-again with another seed, and compares outputs. A new process can differ in only one more way: in values that the task's
-code computes when it is imported. So one is started only if the model refers to such values (ADR 68).
+again with another seed, and compares outputs. A task with a file is also built in a new process, because its code may
+compute other values at each import (ADR 68).
 """
 
 from __future__ import annotations
@@ -18,13 +18,12 @@ from pathlib import Path
 from typing import Any, cast
 
 import cloudpickle  # type: ignore[import-untyped]
-import numpy as np
 import torch
 from torch import Tensor, nn
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.batches import Batch
-from flobc.frameworks.pytorch.determinism import AnyGenerator
+from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.frameworks.pytorch.huggingface_files import (
     build_probe_inputs,
@@ -44,17 +43,16 @@ from flobc.frameworks.pytorch.model_factory import (
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
 from flobc.frameworks.pytorch.placement import find_device, get_local, place_module
+from flobc.frameworks.tensor_files import compare_tensors
 from flobc.host.process_pool import ProcessPool
 from flobc.protocol.genesis import ModelSpec, place_tensors
 from flobc.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
 from flobc.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
-from flobc.user_code.references import find_references
 
 logger = logging.getLogger(__name__)
 
 _LARGE_TENSOR = 1 << 18
 """Larger tensors wait in files while the second module is built, so that a process never holds two models."""
-_COMPUTED = (Tensor, nn.Module, np.ndarray, np.generic, list, dict, set, frozenset, AnyGenerator)
 
 
 def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
@@ -176,22 +174,32 @@ class ExportMixin:
         except Exception as error:  # a proposer has no data, and the first training explains a model that fails
             logger.info("The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
             return
-        computed = _list_computed(self.build_model) if build_task else []
-        job = (model, read_vector(module, info), run, expected) if computed else ()
+        vector = read_vector(module, info)
         with tempfile.TemporaryDirectory() as folder:
             with self._explaining_export():
                 if is_of_transformers(module):
                     check = partial(check_folder, self._save_model(module, Path(folder)))
+                    self._warn_if_converted(Path(folder), model, vector)
                 else:
                     check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
                 del module
                 self._factory.release()
                 check(run, expected)
             self._check_tokenizer(Path(folder))
-        if computed:
+        if build_task:
             self._factory.release()
-            self._check_in_new_process(build_task, job, computed)
+            self._check_in_new_process(build_task, (model, vector, run, expected))
         self._is_rehearsed = True
+
+    def _warn_if_converted(self, folder: Path, model: ModelSpec, vector: Vector) -> None:
+        try:
+            compare_tensors(folder, model, vector)
+        except DataError as error:
+            logger.warning(
+                "flobc verify will confirm only the vector in an exported folder of %s, because the model's library "
+                "converts tensors when it saves them (%s); give auditors the chain too, or choose another adapter.",
+                *(self.name, error),
+            )
 
     def _check_tokenizer(self, folder: Path) -> None:
         """Check that an exported tokenizer is the one that the loader has used. **Raises** UsageError."""
@@ -223,17 +231,19 @@ class ExportMixin:
                 *(self.name, difference),
             )
 
-    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...], computed: list[str]) -> None:
+    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...]) -> None:
         try:
             with ProcessPool(1) as pool:
-                difference = pool.call(_compare_rebuilt, cloudpickle.dumps(build_task), cloudpickle.dumps(job))
+                difference = pool.call(
+                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(build_task), cloudpickle.dumps(job)
+                )
         except Exception as error:  # the user's own code may raise anything
             logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
             return
         if difference:
             raise UsageError(
-                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Check that "
-                f"these are the same at each import: {', '.join(computed[:6])}."
+                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Seed what "
+                "its code draws at import, and let the model depend on no hash of a text and no order of a set."
             )
 
     @contextmanager
@@ -290,19 +300,10 @@ def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
     return stored
 
 
-def _list_computed(builder: ModelBuilder) -> list[str]:
-    """Return the names in a model's code whose values may differ between processes. Hashes of texts do."""
-    references = find_references(builder)
-    names = {
-        name
-        for name, value in references.values
-        if any(isinstance(each, _COMPUTED) for each in (value if isinstance(value, tuple) else [value]))
-    }
-    return sorted(names | (references.names & {"hash", "set", "frozenset"}))
-
-
-def _compare_rebuilt(build_task: bytes, job: bytes) -> str | None:
+def _compare_rebuilt(device: str, build_task: bytes, job: bytes) -> str | None:
     """In a new process, return how the task's model differs from the expected one."""
+    logging.disable(logging.WARNING)  # the first process has given the same warnings
+    set_device(device)
     task = cloudpickle.loads(build_task)()
     with suppress(DataError):
         task._load_few()  # a builder may use what the loader has found

@@ -53,7 +53,7 @@ class FlatModule:
         self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
         self._host = self.flat.numpy() if device.type == "cpu" else None
         self._views: list[tuple[Tensor, Tensor, int]] = []
-        self._gradient_views: list[tuple[Tensor, Tensor]] = []
+        self.gradient_views: list[tuple[Tensor, Tensor]] = []
         self._buffers: list[tuple[nn.Module, str, Tensor, Tensor]] = []
         self.converted: list[Converted] = []
         self._shared: list[TensorInfo] = []
@@ -87,7 +87,7 @@ class FlatModule:
                     attribute.data = view
                     self._views.append((attribute, view, view.data_ptr()))
                     if attribute.requires_grad:
-                        self._gradient_views.append((attribute, gradient))
+                        self.gradient_views.append((attribute, gradient))
                 if not attribute.requires_grad:
                     owner, _, leaf = tensor.name.rpartition(".")
                     self._buffers.append((self.module.get_submodule(owner), leaf, attribute, view))
@@ -104,16 +104,17 @@ class FlatModule:
         state = self.module.state_dict(keep_vars=True)
         for tensor in info.tensors:
             shared = state[tensor.name] if tensor.kind == "frozen" else None
-            if shared is not None and (isinstance(shared, nn.Parameter) or shared.is_floating_point()):
+            if shared is not None and (shared.is_floating_point() or _is_weight(shared)):
                 if not is_distributed(shared):
                     shared.data = frozen.setdefault(tensor.name, shared.data)
                 self._shared.append(tensor)
                 yield shared
 
-    def find_changed(self) -> str | None:
+    def find_changed(self, *, only_buffers: bool = False) -> str | None:
         """Return the name of a shared tensor that no longer matches its digest in the genesis, or None."""
         state = self.module.state_dict(keep_vars=True)
-        return next((each.name for each in self._shared if compute_digest(state[each.name]) != each.digest), None)
+        checked = (each for each in self._shared if not (only_buffers and isinstance(state[each.name], nn.Parameter)))
+        return next((each.name for each in checked if compute_digest(state[each.name]) != each.digest), None)
 
     def load(self, vector: Vector, seed: int = 0) -> None:
         """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""
@@ -174,7 +175,7 @@ class FlatModule:
         self.gradient.zero_()
         for item in self.converted:
             item.tensor.grad = None
-        for parameter, gradient in self._gradient_views:
+        for parameter, gradient in self.gradient_views:
             if parameter.grad is not gradient:  # ``zero_grad`` of a loop or of the module removes it
                 parameter.grad = gradient
         loss.backward()  # type: ignore[no-untyped-call]
@@ -209,6 +210,11 @@ class FlatModule:
     def drawing(self) -> AbstractContextManager[None]:
         """Context manager: reserve the process's default generators for this thread, if the module draws from them."""
         return nullcontext() if self._stream is None else self._stream.drawing()
+
+
+def _is_weight(tensor: Tensor) -> bool:
+    """Return whether a tensor is a parameter, and no counter. Keras keeps its counters as parameters too."""
+    return isinstance(tensor, nn.Parameter) and tensor.numel() > 1
 
 
 def _find_trained_runs(info: ModelInfo, moving: Collection[str]) -> list[tuple[int, int]]:

@@ -34,6 +34,7 @@ class Progress:
 
     checkpoint: dict[Any, Any] = field(default_factory=dict)
     counters: dict[str, Tensor] = field(default_factory=dict)
+    attributes: dict[str, dict[str, Any]] = field(default_factory=dict)
     generators: GeneratorStates | None = None
     has_ended: bool = False
 
@@ -95,6 +96,10 @@ class LibraryLoop(ABC):
 
     name: str
     limit: str
+
+    def has_own_optimizer(self, _module: Any) -> bool:
+        """Return whether the user's code chooses the optimizer, instead of the settings."""
+        return True
 
     @abstractmethod
     def find_learning_rate(self, module: Any) -> float | None:

@@ -7,7 +7,7 @@ import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from typing import Any
 
@@ -17,6 +17,7 @@ from torch.optim import Optimizer
 
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.batches import Batch, Batches
+from flobc.frameworks.pytorch.kept_attributes import KeptAttributes, name_owners
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
 from flobc.frameworks.pytorch.nested_labels import NestedLabels, map_tensors
 from flobc.frameworks.pytorch.placement import find_device
@@ -120,9 +121,11 @@ class LightningLoop(LibraryLoop):
             on_train_start=hooks.resume,
             on_before_optimizer_step=hooks.add_proximal_gradient,
             on_train_epoch_end=hooks.count_epoch,
+            on_train_end=hooks.store_attributes,
         )
         stored = this.progress.checkpoint
         trainer.strategy.checkpoint = stored
+        trainer.strategy.on_train_start = partial(hooks.resume_attributes, trainer, module)  # after the module's hook
         try:
             validation = self.options.get("val_dataloaders")
             trainer.fit(module, _Loader(this.open_epoch()), validation, ckpt_path=_CHECKPOINT if stored else None)
@@ -177,11 +180,16 @@ class _RoundHooks:
             raise UsageError("A ModelCheckpoint has no effect, because the chain stores the models; leave it out.")
         self._round.resume_generators()
         if checkpoint := self._round.progress.checkpoint:
-            # With max_steps, Lightning would continue the finished epoch for one batch, and count that as the next.
-            trainer.fit_loop.on_iteration_done()
-            trainer.fit_loop.epoch_loop.restarting = False
             for name, weight in module.named_parameters():
                 weight.requires_grad_(name not in checkpoint["frozen_parameters"])
+
+    def resume_attributes(self, trainer: Any, module: nn.Module) -> None:
+        inherited = vars(find_lightning(module).LightningModule()).keys() - {"training"}
+        owners = name_owners(module, trainer.callbacks)
+        self._attributes = KeptAttributes(module, owners, self._round.progress, lambda name: name in inherited)
+
+    def store_attributes(self, *_: object) -> None:
+        self._attributes.store()
 
     def count_epoch(self, trainer: Any, _module: object) -> None:
         self._epochs += 1
@@ -214,6 +222,7 @@ def _define_trainer(lightning: Any) -> Any:
         """Refuses to tell a module the length of an endless training. A schedule would silently use -1 or infinity."""
 
         is_configuring = False
+        is_restoring = False
 
         def _require_length(self, name: str) -> Any:
             length = getattr(super(), name)
@@ -225,7 +234,8 @@ def _define_trainer(lightning: Any) -> Any:
             return length
 
         max_epochs = property(lambda self: self._require_length("max_epochs"))
-        max_steps = property(lambda self: self._require_length("max_steps"))
+        # If it saw max_steps while it restores its loops, Lightning would continue the finished epoch for one batch.
+        max_steps = property(lambda self: -1 if self.is_restoring else self._require_length("max_steps"))
 
     return Trainer
 
@@ -257,12 +267,15 @@ def _define_strategy(lightning: Any) -> Any:
 
         def load_checkpoint(self, *_: object, **__: object) -> dict[str, Any]:
             module = self.lightning_module
+            # This hook and load_optimizer_state_dict enclose the restoring of the loops, and none of the user's code.
+            self.precision_plugin.on_load_checkpoint = lambda _: setattr(module.trainer, "is_restoring", True)
             return {**self.checkpoint, "state_dict": module.state_dict(), "hyper_parameters": dict(module.hparams)}
 
         def load_model_state_dict(self, *_: object, **__: object) -> None:
             """Keep the chain's weights."""
 
         def load_optimizer_state_dict(self, checkpoint: dict[str, Any]) -> None:
+            self.lightning_module.trainer.is_restoring = False
             # Torch puts each state beside its parameter. The default would then move all to one device.
             for optimizer, state in zip(self.optimizers, checkpoint["optimizer_states"], strict=True):
                 optimizer.load_state_dict(state)

@@ -7,7 +7,7 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -34,7 +34,7 @@ from flobc.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.frameworks.pytorch.custom_loop import BuildTrainer, CustomLoopMixin, TrainModel, lending, train_in_library
 from flobc.frameworks.pytorch.dataset_adapters import call_loader
 from flobc.frameworks.pytorch.dataset_batches import DatasetBatches, has_random_transforms, is_repeatable
-from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness
+from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness, seeding_dropout
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.export import ExportMixin
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
@@ -129,8 +129,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     BatchNorm's running mean. Everything else is frozen, and must be equal at all parties.
 
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
-    threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` if
-    nothing else can draw. All other random numbers come from the trainer's secret.
+    threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` in
+    FLoBC's own loop. All other random numbers come from the trainer's secret.
 
     Lightning's ``Trainer`` trains a ``LightningModule``, and ``fit`` a model of Keras. Their optimizers and schedules
     continue from round to round, like those of ``build_trainer`` (`flobc docs other-frameworks`).
@@ -242,7 +242,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 info = replace(describe_module(module, moving), files=self._digest_files(module))
                 if (loop := self._build_library_loop()) is not None:
                     with own_randomness(0):
-                        info = replace(info, learning_rate=loop.find_learning_rate(self._build_placed()))
+                        rate = loop.find_learning_rate(self._build_placed())
+                    info = replace(info, learning_rate=rate, has_own_optimizer=loop.has_own_optimizer(module))
                 self._info = info
             return self._info
 
@@ -375,9 +376,11 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         batch = self._open(examples, replica.flat.device, replica.dtype, seed)
         batches = Batches(batch, settings, get_public_seed(seed))
         replica.module.train()
-        # Dropout protects nothing, so it may follow from the run's seed. A module with a memory may add noise later.
-        noise_seed = _choose_noise_seed(seed if traits.draws_training or traits.remembers else get_public_seed(seed))
-        with replica.seeded(noise_seed, traits.draws_training or traits.has_dropout), mixing_seeds(seed):
+        draws = traits.draws_training or traits.has_dropout
+        # Dropout protects nothing, and public masks let the run's seed repeat the training.
+        is_repeated = traits.has_dropout and isinstance(seed, SecretSeed)
+        masks = seeding_dropout(replica.module, get_public_seed(seed)) if is_repeated else nullcontext()
+        with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
             arranged = self._arrange(self._hook(replica, batches.select()), len(examples) // settings.batch_size)
             loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
         if settings.batch_size == settings.round == 1 and abs(loss) < _NO_LOSS:

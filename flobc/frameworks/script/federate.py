@@ -70,6 +70,12 @@ def federate(
         ...     loss(model(inputs), labels).backward()
         ...     optimizer.step()
     """
+    arguments = {"optimizer": optimizer, "training": training, "validation": validation}
+    arguments |= {"loss": loss, "evaluate": evaluate, "tokenizer": tokenizer}
+    return _join(model, metric, {name: value for name, value in arguments.items() if value is not None})
+
+
+def _join(model: Any, metric: ChainMetric | None, given: dict[str, Any]) -> Any:
     kinds = (
         loop for (module, name), loop in _LOOPS.items() if isinstance(model, getattr(sys.modules.get(module), name, ()))
     )
@@ -81,9 +87,6 @@ def federate(
     from flobc.frameworks.script.exchange import Exchange  # noqa: PLC0415 - loads torch
 
     join = import_module(f"{__package__}.{kind}").join
-    arguments = {"optimizer": optimizer, "training": training, "validation": validation}
-    arguments |= {"loss": loss, "evaluate": evaluate, "tokenizer": tokenizer}
-    given = {name: value for name, value in arguments.items() if value is not None}
     exchange = Exchange(Path(os.environ[FOLDER_VARIABLE]), metric)
     try:
         inspect.signature(join).bind(exchange, model, **given)

@@ -150,3 +150,113 @@ def test_invalid_unfreezing_in_a_later_round():
     vector = train(task)
     with pytest.raises(FlobcError, match=r"0\.weight, which is frozen"):
         task.train(vector, TABLE, SETTINGS.at_round(1), 0)
+
+
+class Rare(nn.Sequential):
+    """Calls ``rarely`` in place of its layers, for examples unlike those of the trial step."""
+
+    def __init__(self, rarely):
+        super().__init__(*build())
+        self.rarely = rarely
+
+    def forward(self, rows):
+        return self.rarely(super().forward, rows / 100) if rows.abs().max() > 10 else super().forward(rows)
+
+
+def train_rare(rarely, secret):
+    task = TorchTask("own", lambda: Rare(rarely), None)
+    train(task)
+    return train(task, Examples(100 * ROWS, TABLE.labels), SecretSeed(3, bytes([secret]) * 32)).tolist()
+
+
+@pytest.mark.parametrize("draw", [lambda: torch.rand(()), random.random, np.random.rand])
+def test_noise_for_rare_examples_is_secret_beside_dropout(draw):
+    one, again, other = (train_rare(lambda layers, rows: layers(rows) * draw(), secret) for secret in (1, 1, 2))
+    assert one == again != other
+
+
+def test_checkpointing_for_rare_examples_repeats_the_masks():
+    saving = train_rare(lambda layers, rows: checkpoint(layers, rows, use_reentrant=False), 1)
+    assert saving == train_rare(lambda layers, rows: layers(rows), 2)
+
+
+class Alternating(nn.Module):
+    """Never uses its first head. The others take turns, as experts do, or else only the last is used."""
+
+    def __init__(self, turns):
+        super().__init__()
+        self.heads = nn.ModuleList(nn.Linear(4, 2) for _ in range(3))
+        self.turns = list(turns)
+
+    def forward(self, rows):
+        return sum(self.heads[index](rows) for index in (self.turns.pop() if self.turns else [2]))
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
+@pytest.mark.parametrize("turns", [[], [[1], [2], [1, 2]]])
+@pytest.mark.parametrize(("name", "options"), [("SGD", {"momentum": 0.9}), ("Adam", {}), ("AdamW", {})])
+def test_weights_without_a_gradient_rest_as_in_torch(name, options, turns, dtype):
+    task = TorchTask("own", lambda: Alternating(turns).to(dtype), None)
+    start, model = task.initial_vector(0), task.build_model()
+    nn.utils.vector_to_parameters(torch.tensor(start, dtype=dtype), model.parameters())
+    optimizer = getattr(torch.optim, name)(model.parameters(), 0.1, weight_decay=0.2, **options)
+    for _ in range(5):
+        optimizer.zero_grad()
+        cross_entropy(model(torch.tensor(ROWS, dtype=dtype)), torch.tensor(TABLE.labels)).backward()
+        optimizer.step()
+    settings = TrainSettings(name.lower(), batch_size=8, epochs=5, weight_decay=0.2, **options)
+    found = task.train_many([start] * 2, [TABLE] * 2, settings, [0, 0])[0].vector
+    np.testing.assert_allclose(found, nn.utils.parameters_to_vector(model.parameters()).detach(), atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda layer: setattr(layer, "weight", nn.Parameter(layer.weight + 1)),
+        lambda layer: layer.load_state_dict({"weight": layer.weight + 1}, strict=False, assign=True),
+        lambda layer: import_module("torch.nn.utils.prune").l1_unstructured(layer, "weight", 0.5),
+        nn.utils.parametrizations.spectral_norm,
+    ],
+)
+def test_invalid_loop_that_replaces_a_weight(change):
+    def loop(model, batches, settings):
+        change(model[2])
+        build_loop()(model, batches, settings)
+
+    with pytest.raises(FlobcError, match=r"replaces the parameter 2\.weight"):
+        train(TorchTask("own", build, None, train_model=loop))
+
+
+def test_a_layer_that_the_loop_adds_is_named(caplog):
+    def loop(model, batches, settings):
+        build_loop()(model.append(nn.PReLU()), batches, settings)
+
+    train(TorchTask("own", build, None, train_model=loop))
+    assert "adds the parameter 3.weight" in caplog.text
+
+
+def test_invalid_change_of_a_frozen_tensor_in_a_later_round():
+    def loop(model, batches, settings):
+        build_loop()(model, batches, settings)
+        model.threshold += settings.round == 2
+
+    def build_with_buffer():
+        model = build()
+        model.register_buffer("threshold", torch.zeros(2))
+        return model
+
+    task = TorchTask("own", build_with_buffer, lambda _: Splits(TABLE, TABLE, TABLE), train_model=loop)
+    vector = train(task)
+    with pytest.raises(FlobcError, match="changes the tensor threshold"):
+        task.train(vector, TABLE, SETTINGS.at_round(1), 0)
+
+
+@pytest.mark.parametrize("is_reentrant", [False, True])
+def test_checkpointing_in_the_model_keeps_the_public_masks(is_reentrant):
+    class Saving(nn.Sequential):
+        def forward(self, rows):
+            return checkpoint(self[1], self[0](rows), use_reentrant=is_reentrant and self.training)
+
+    found = train(TorchTask("own", lambda: Saving(build()[:1], build()[1:]), None), seed=SecretSeed(3, b"one"))
+    plain = TorchTask("own", lambda: nn.Sequential(build()[:1], build()[1:]), None)
+    np.testing.assert_array_equal(found, train(plain, seed=SecretSeed(3, b"other")))
