@@ -53,7 +53,7 @@ from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.params import get_sizes, set_sizes
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk
+from flobc.simulation.memory_budget import LARGE_BYTES, count_workers, has_room, move_to_disk
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_fingerprint import record_fingerprint, validate_same_task
 from flobc.simulation.task_workers import TaskInProcesses
@@ -252,7 +252,7 @@ def prepare_run(settings: ResolvedSettings, task: Task, shards: Shards, root: Pa
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)
     get_monitored(prepared.genesis, settings.monitor)  # refuses before anything is written
-    if has_room(prepared.genesis, settings.trainers):
+    if has_room(prepared.genesis, settings.trainers) and prepared.initial_model.nbytes <= LARGE_BYTES:
         return prepared
     return dataclasses.replace(prepared, initial_model=move_to_file(prepared.initial_model))
 

@@ -34,7 +34,7 @@ def share_right(outputs, labels):
 
 def build_task(loss, labels, outputs=1, last=nn.Identity, metrics=()):
     examples = Examples(ROWS, labels)
-    splits = Splits(examples, examples[:100], examples[:100])
+    splits = Splits(examples[100:], examples[:100], examples[:100])
     return TorchTask(
         "t", lambda: nn.Sequential(nn.Linear(2, outputs), last()), lambda _: splits, loss=loss, metrics=metrics
     )
