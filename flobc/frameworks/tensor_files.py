@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from safetensors import SafetensorError, safe_open
@@ -21,12 +22,16 @@ from safetensors import SafetensorError, safe_open
 from flobc.data.task_uri import ENCODING
 from flobc.errors import DataError
 from flobc.protocol.genesis import ModelSpec, place_tensors
-from flobc.task_api.model_files import FILE_PREFIX
+from flobc.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX, list_model_files
 from flobc.task_api.task import Vector, compute_tensor_digest
 
 WEIGHTS = re.compile(r"(adapter_model|(base/)?model(-\d+-of-\d+)?)\.safetensors")
 """The names of the files from which libraries load tensors."""
 _ADAPTER = "adapter_model.safetensors"
+_LOADABLE = re.compile(
+    r"(?is).*\.(safetensors|bin|pth?|ckpt|pkl|npz|h5|msgpack|gguf|onnx|tflite|jinja)|(.*/)?(additional_)?chat_template.*"
+)
+"""Weights of any usual format, and chat templates."""
 _PIECE_BYTES = 1 << 20
 _WRAPPERS = {"base_layer", "default", "modules_to_save", "original_module", "timm_model"}
 """Parts that peft and transformers add to names in memory, and leave out in files."""
@@ -56,8 +61,10 @@ class TensorReport:
 def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorReport:
     """Check that the folder has all of ``vector``, and no tensor that the chain does not certify.
 
-    **Shapes**: (D,). **Raises** DataError that names the first wrong or missing tensor.
+    **Shapes**: (D,). **Raises** DataError that names the first wrong or missing tensor, or a file
+    that libraries could load in place of a certified one.
     """
+    _require_no_other_files(folder, spec)
     index = _TensorIndex(spec, vector)
     found: dict[str, set[str]] = defaultdict(set)
     may_rename = any(folder.glob("*config.json"))  # only libraries do
@@ -76,12 +83,40 @@ def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorRepo
         checked += 1
     anywhere = set().union(*found.values())
     for tensor, _, _ in place_tensors(spec.tensors):
-        is_of_adapter = "default" in tensor.name.split(".") and (folder / "adapter_config.json").exists()
+        is_of_adapter = "default" in tensor.name.split(".") and (folder / ADAPTER_CONFIG).exists()
         if tensor.name not in (found[_ADAPTER] if is_of_adapter else anywhere):
             raise DataError(f"the trained tensor {tensor.name!r} is missing in the files")
+    has_base = any(names for file, names in found.items() if file.startswith("model"))
+    if (folder / "config.json").exists() and not has_base:  # transformers would take the folder for the base
+        raise DataError("the file 'config.json' has no certified weights of a base model beside it")
     used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
     absent = tuple(name for name in used if name not in anywhere and not name.startswith(FILE_PREFIX))
     return TensorReport(checked, tuple(sorted(by_value)), absent)
+
+
+def _require_no_other_files(folder: Path, spec: ModelSpec) -> None:
+    certified = list_model_files(spec)
+    has_adapter = any("default" in tensor.name.split(".") for tensor in spec.tensors) or ADAPTER_CONFIG in certified
+    for name in sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()):
+        is_compared = WEIGHTS.fullmatch(name) and (has_adapter or name.startswith("model"))
+        if _LOADABLE.fullmatch(name) and not (is_compared or name in certified or name.startswith((".", "study/"))):
+            raise DataError(f"the chain's model has no file {name!r}")
+    for place in (folder, folder / "base"):
+        if _read_field(place / "config.json", "transformers_weights"):
+            raise DataError("the file 'config.json' names weights of its own")
+        shards = {path.name for path in place.glob("model-*") if WEIGHTS.fullmatch(path.name)}
+        named = _read_field(place / "model.safetensors.index.json", "weight_map") or {}
+        if not isinstance(named, dict) or set(map(str, named.values())) != shards:
+            raise DataError("the file 'model.safetensors.index.json' does not name exactly the model's files")
+        if shards and (place / "model.safetensors").exists():
+            raise DataError(f"the file 'model.safetensors' would be loaded in place of {min(shards)!r}")
+
+
+def _read_field(path: Path, name: str) -> Any:
+    try:
+        return json.loads(path.read_bytes()).get(name) if path.is_file() else None
+    except (ValueError, AttributeError, RecursionError) as error:
+        raise DataError(f"{path.name} is damaged ({error})") from error
 
 
 class _TensorIndex:

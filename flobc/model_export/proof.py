@@ -50,7 +50,7 @@ CONVERTED = "has_converted_tensors"
 _RULE = "CHAIN-37"
 _LENGTH_BYTES = 4
 _OVERRIDING = re.compile(
-    r"(additional_)?chat_template.*|(added_tokens|special_tokens_map|adapter_config)\.json|tokenizer.*"
+    r"(?i)(base/)?((added_tokens|special_tokens_map|adapter_config|(pre)?processor_config)\.json|tokenizer.*)"
 )
 """Files with which libraries would change a certified tokenizer or model."""
 
@@ -143,6 +143,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     require_chain_id(genesis, chain_id)
     height = 0
     try:
+        _require_no_links(folder)
         manifest, head, appointing = _read_manifest(folder)
         height = 0 if head is None else head.header.height
         known = extend(genesis, get_chain_id(genesis), (), (*appointing, *filter(None, [head])))
@@ -169,6 +170,14 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     proof += tuple(list_model_files(genesis.model))
     uncertified = tuple(name for name in manifest["files"] if name not in proof and not WEIGHTS.fullmatch(name))
     return ModelReport(genesis, height, known, tensors, history, uncertified, study)
+
+
+def _require_no_links(folder: Path) -> None:
+    """Libraries follow links, also into folders that no manifest lists."""
+    for path in sorted(folder.rglob("*")):
+        name = path.relative_to(folder).as_posix()
+        if path.is_symlink() and not name.startswith("."):
+            raise DataError(f"{name!r} is a symbolic link, so verify and use a copy without links (cp -rL)")
 
 
 def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> StartedStudy | None:

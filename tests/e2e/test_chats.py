@@ -64,6 +64,7 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
         "chat_template.jinja": ("m.content", "m.role"),
         "tokenizer.json": ("meow", "purr"),
         "tokenizer_config.json": ("<end>", "<unk>"),
+        "config.json": ("", "{}"),
         "added_tokens.json": ("", '{"cat": 8}'),
     }
     for name, change in changes.items():

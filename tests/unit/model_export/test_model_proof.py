@@ -100,6 +100,38 @@ def test_invalid_manifest(folder, changes, named):
         verify_model(folder)
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("pytorch_model.bin", ""),
+        ("model.fp16.safetensors", ""),
+        ("chat_template.jinja", ""),
+        ("model.safetensors.index.json", '{"weight_map": {"a": ".other"}}'),
+        ("config.json", '{"transformers_weights": ".other"}'),
+    ],
+)
+def test_invalid_added_file(folder, name, text):
+    (folder / name).write_text(text)
+    rewrite_manifest(folder)
+    with pytest.raises(VerificationError, match=name):
+        verify_model(folder)
+
+
+@pytest.mark.parametrize("name", ["base/model.safetensors", "adapter_model.safetensors"])
+def test_invalid_place_of_a_full_model(folder, name):
+    (folder / "base").mkdir()
+    (folder / "model.safetensors").rename(folder / name)
+    rewrite_manifest(folder)
+    with pytest.raises(VerificationError, match=name):
+        verify_model(folder)
+
+
+def test_invalid_link(folder, genuine):
+    (folder / "more").symlink_to(genuine)
+    with pytest.raises(VerificationError, match="'more' is a symbolic link"):
+        verify_model(folder)
+
+
 def test_invalid_exchanged_changed_or_missing_tensors(tmp_path):
     vector = np.float32([0.1, 0.2, 0.3, 0.4])
     base = np.arange(3)
