@@ -163,6 +163,7 @@ class LoadedData:
 
     ``notes`` say how the data was read. ``warnings`` say why results on it may mislead. ``training`` has the rows
     for training, and ``rows`` has all, if the data is a table. The features of ``chats`` are their indices.
+    ``persons`` numbers the person of each chat for training, validation and test.
     """
 
     splits: Splits
@@ -172,6 +173,7 @@ class LoadedData:
     training: Table | None = None
     rows: TableRows | None = None
     chats: Sequence[Chat] = ()
+    persons: tuple[Indices, ...] = ()
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
@@ -334,6 +336,7 @@ def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) ->
         {"format": CHATS},
         tuple(notes),
         chats=[line.chat for line in lines],
+        persons=tuple(persons[part] for part in rows),
     )
 
 

@@ -31,12 +31,15 @@ from flobc.results.disclosure import SURVIVAL_CLASSES, UNNAMED_OUTCOME
 from flobc.results.figures import Characteristic, Performance, Rows, SiteFigures, Withheld, shorten_name
 from flobc.task_api.calls import get_chain_metric
 from flobc.task_api.capabilities import Outcomes, PredictingTask, has_capability
-from flobc.task_api.task import Examples, Splits, Task, TrainSettings, Vector, concatenate
+from flobc.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector, concatenate
 
 _CHEAP_WEIGHTS = 20_000
 """The default model of a table with up to some hundred inputs has fewer, and trains alone in seconds."""
 _USUAL_METRICS = ("accuracy", "roc_auc", "r2", "concordance_index")
 """The figures of the outcome's kind supersede a chain's metric with one of these names."""
+
+Origin = TableRows | tuple[Indices, ...]
+"""Whose the examples are: their table, or the persons of each part. If it is empty, each example is a person."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -54,6 +57,11 @@ class _TaskWithoutCode(Protocol):
     def read_rows(self) -> TableRows | None: ...
 
 
+@runtime_checkable
+class _TaskWithPersons(Protocol):
+    def get_persons(self) -> tuple[Indices, ...]: ...
+
+
 def is_cheap_alone(model: ModelSpec) -> bool:
     """Return whether a site also trains alone without being asked. Convolutions are slow even with few weights."""
     is_dense = all(len(tensor.shape) <= 2 for tensor in model.tensors)
@@ -65,7 +73,7 @@ def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteF
     """Return the flow and table 1 of a data set without code. This loads no model. **Raises** DataError."""
     data_options = replace(build_data_options(options, directory), is_partial=True)
     data = load_own(resolve(options.path, directory), data_options)
-    return SiteData(data.splits, data.encoding, data.rows).describe("all", min_patients)
+    return SiteData(data.splits, data.encoding, data.rows or data.persons).describe("all", min_patients)
 
 
 def measure_site(
@@ -84,17 +92,17 @@ def measure_site(
     return data.measure(task, vector, rows, min_patients, own)
 
 
-def read_origin(task: Task) -> tuple[Mapping[str, Any], TableRows | None]:
-    """Return the encoding and the table of a task without code. Other tasks have an empty encoding and no table."""
-    return (task.get_encoding(), task.read_rows()) if isinstance(task, _TaskWithoutCode) else ({}, None)
+def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
+    """Return the encoding and the origin of the data of a task without code. For other tasks, both are empty."""
+    if not isinstance(task, _TaskWithoutCode):
+        return {}, ()
+    return task.get_encoding(), task.get_persons() if isinstance(task, _TaskWithPersons) else task.read_rows() or ()
 
 
 class SiteData:
     """The examples and patients of a data set, or of its group ``site``. **Raises** DataError if they disagree."""
 
-    def __init__(
-        self, splits: Splits, encoding: Mapping[str, Any], table: TableRows | None, site: str | None = None
-    ) -> None:
+    def __init__(self, splits: Splits, encoding: Mapping[str, Any], origin: Origin, site: str | None = None) -> None:
         parts = (splits.train, splits.validation, splits.test)
         chosen = [np.arange(len(part)) for part in parts]
         self.parts: Sequence[Examples] = parts
@@ -104,10 +112,12 @@ class SiteData:
             self.parts = [part[rows] for part, rows in zip(parts, chosen, strict=True)]
         self._encoding = encoding
         self._cohort: Cohort
-        if table is None:
-            self._cohort = find_example_cohort(parts, chosen)
+        if isinstance(origin, TableRows):
+            self._cohort = find_table_cohort(origin, read_encoding(encoding, "The task"), site)
+        elif origin:
+            self._cohort = Cohort(tuple(persons[rows] for persons, rows in zip(origin, chosen, strict=True)))
         else:
-            self._cohort = find_table_cohort(table, read_encoding(encoding, "The task"), site)
+            self._cohort = find_example_cohort(parts, chosen)
         if list(map(len, self._cohort.persons)) != list(map(len, self.parts)):
             raise DataError("The table has changed since it was loaded, so its patients cannot be counted.")
 

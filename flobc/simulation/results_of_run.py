@@ -42,7 +42,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     reader = run.open_chain()
     height = choose_height(reader)
     vector = read_model(reader, height)
-    encoding, table = read_origin(task)
+    encoding, origin = read_origin(task)
     exact = None if table is None else read_encoding(encoding, "The task")
     training, remarks = describe_training(reader, run.site_nodes, height)
     methods = (
@@ -54,7 +54,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     schema, notes = _derive_schema(encoding, table)
     sites = []
     for name in names:
-        data = SiteData(splits, encoding, table, name)
+        data = SiteData(splits, encoding, origin, name)
         figures = data.measure(
             task, vector, "test", FEWEST_PERSONS, run.vectors_alone.get(name) if with_alone else None
         )

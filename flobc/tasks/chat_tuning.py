@@ -33,7 +33,7 @@ from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
 from flobc.frameworks.pytorch.placement import find_device
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.task_api.model_files import ADAPTER_CONFIG
-from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
+from flobc.task_api.task import DataSource, Evaluation, Examples, Indices, Splits, Vector
 from flobc.tasks.export_files import read_exported_encoding
 from flobc.tasks.own_data import DataTask, add_encoding
 from flobc.tasks.pretrained import PretrainedModel
@@ -72,6 +72,11 @@ class ChatTask(DataTask):
         self._checkpoint: Checkpoint | None = None
         self._skips_prompts = False
         self._scored: tuple[bytes, dict[str, Sums]] = (b"", {})
+        self._persons: tuple[Indices, ...] = ()
+
+    def get_persons(self) -> tuple[Indices, ...]:
+        """Return the number of each loaded chat's person, for training, validation and test. **Shapes**: (N,) each."""
+        return self._persons
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return the name of the model, and how it is tuned."""
@@ -150,6 +155,7 @@ class ChatTask(DataTask):
         self._notes = (*data.notes, *self._describe_start())
         owners = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
         rows = [np.flatnonzero(owners == number) for number in range(len(parts))]
+        self._persons = tuple(np.concatenate(data.persons)[encoded.kept][each] for each in rows)
         names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
         groups = None if splits.groups is None else np.concatenate(names)[encoded.kept]
         return build_splits([encoded.examples[each] for each in rows], rows, groups)

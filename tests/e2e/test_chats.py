@@ -16,6 +16,7 @@ from flobc.frameworks.pytorch.batches import load_batch
 from flobc.frameworks.pytorch.huggingface_files import load_tokenizer
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.preparation.genesis_builder import validate_same_model
+from flobc.results.measuring import describe_site, measure_site
 from flobc.site.proposal_disclosure import Sample
 from flobc.site.proposing import Terms, build_proposal
 from flobc.site.requests import Approve
@@ -122,6 +123,13 @@ def test_accumulated_gradients_equal_those_of_one_batch():
         == pytest.approx(loss, 1e-5)
     )
     assert task.evaluate(whole.vector, examples).loss == pytest.approx(loss, 1e-5)
+
+
+def test_the_chats_of_one_person_count_once():
+    task = get_task(f"{TASK}&group_by=user&tune=lora:max_length=7")
+    flow = measure_site(task, task.load(DataSource()), None, rows="test", min_patients=5).flow
+    assert (flow.patients, flow.train, flow.validation, flow.test) == (10, 6, 2, 2)
+    assert describe_site(TaskUri("chats.jsonl", model="./base", group_by="user"), Path(), 5).flow == flow
 
 
 def test_chats_without_room_for_an_answer_are_counted(caplog):
