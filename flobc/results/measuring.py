@@ -19,6 +19,7 @@ from flobc.errors import DataError
 from flobc.protocol.genesis import ModelSpec
 from flobc.results.cohort import (
     Cohort,
+    count_classes,
     count_persons,
     describe_classes,
     describe_column,
@@ -157,6 +158,16 @@ class SiteData:
             found = self._measure_performance(task, vector, rows, min_patients, alone)
             fields["withheld" if isinstance(found, str) else "performance"] = found
         return SiteFigures(**fields)
+
+    def count_sample(self, task: Task, vector: Vector, rows: Indices) -> tuple[int, tuple[int, ...]]:
+        """Return the patients in these validation rows, and those of each class, if any. **Shapes**: (D,), (N,)."""
+        sample = self.parts[1][rows]
+        persons = self._cohort.persons[1][rows]
+        labels = sample.labels if list_classes(self._encoding) else None
+        if not self._encoding and (outcomes := self._predict(task, vector, [sample])) and outcomes.kind != "number":
+            labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
+        classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []
+        return count_persons(persons), tuple(filter(None, classes))
 
     def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
         """Only a task's predictions say what its labels mean."""

@@ -41,6 +41,7 @@ class Check(_Model):
         patients: The number of eligible patients.
         trained: The number of patients on which the site would train.
         validated: The number on which its validator would measure.
+        sampled_classes: If the validator uses a sample, the patients of each class that occurs in it.
         figures: The site's figures. There are none after an error, or if the task keeps its examples to itself.
     """
 
@@ -50,6 +51,7 @@ class Check(_Model):
     patients: _Count = 0
     trained: _Count = 0
     validated: _Count = 0
+    sampled_classes: tuple[_Count, ...] = ()
     figures: SiteFigures | None = None
 
     @property

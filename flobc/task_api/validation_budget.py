@@ -7,7 +7,7 @@ import math
 import numpy as np
 
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.task import DatasetExamples, Examples
+from flobc.task_api.task import DatasetExamples, Examples, Indices
 from flobc.task_api.train_settings import TrainSettings, decode_train_settings
 
 LARGE_FROM = 1 << 23
@@ -70,6 +70,11 @@ def sample_evenly(examples: Examples, count: int | None, seed: int = 0) -> Examp
     """
     if count is None or len(examples) <= count:
         return examples
+    return examples[choose_sample(examples, count, seed)]
+
+
+def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
+    """Return the ascending rows that :func:`sample_evenly` takes from more than ``count`` examples."""
     is_single = examples.has_single_labels() if isinstance(examples, DatasetExamples) else examples.labels[0].size == 1
     labels = examples.labels.ravel() if is_single else np.zeros(len(examples))
     shuffled = np.random.RandomState(seed % 2**32).permutation(len(labels))  # a file may be sorted by site or by time
@@ -78,4 +83,4 @@ def sample_evenly(examples: Examples, count: int | None, seed: int = 0) -> Examp
     if labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all():
         classes, firsts = np.unique(labels[shuffled], return_index=True)
         rows = np.concatenate([rows, shuffled[np.sort(firsts[~np.isin(classes, labels[rows])])[:count]]])
-    return examples[np.sort(rows)]
+    return np.sort(rows)

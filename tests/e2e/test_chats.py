@@ -21,6 +21,7 @@ from flobc.site.proposal_disclosure import Sample
 from flobc.site.proposing import Terms, build_proposal
 from flobc.site.requests import Approve
 from flobc.task_api.model_spec import build_model_spec
+from flobc.task_api.validation_budget import sample_evenly
 from flobc.tasks.evaluate import evaluate_export
 from flobc.tasks.predict import predict
 from tests.support.chats import CHATS, TEMPLATE, build_chat, require_exported, write_chat_model, write_chats
@@ -216,11 +217,13 @@ def test_a_site_checks_a_study_on_chats(tmp_path):
 def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path):
     (chats := tmp_path / "own").mkdir()
     for part in ("train", "validation", "test"):
-        write_chats(chats / f"{part}.jsonl", 30)
+        users = [max(index, 10) if part == "validation" else index for index in range(30)]
+        lines = (json.dumps({"messages": CHATS[0], "user": f"{part} {user}"}) for user in users)
+        (chats / f"{part}.jsonl").write_text("\n".join(lines))
     with memory_sites(tmp_path) as sites:
         sites["south"].runner.table = chats
         terms = Terms("relapse", "Answer questions", "patients", sites.now_s + 1000)
-        task = TaskUri("patients", model="./base", kind="chats")
+        task = TaskUri("patients", model="./base", kind="chats", group_by="user")
         proposal = build_proposal(sites.federation.newest, terms, task, {"validation_examples": 24}, Sample(chats))
         assert sites["north"].ask(proposal) == ""
         sites["south"].ask(Approve(sites["north"].get_view().digest))
@@ -228,6 +231,8 @@ def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path):
     said = " ".join(each.sentence for each in check.findings)
     assert "30 test examples are also training examples" in said, check
     assert "a sample of 24" in said
+    sample = sample_evenly(Examples(np.arange(30).clip(10), np.zeros((30, 2))), 24)
+    assert check.validated == len(np.unique(sample.features)) < 20
 
 
 def test_invalid_loader_with_a_tokenizer_from_elsewhere(base):

@@ -32,7 +32,7 @@ from flobc.preparation.genesis_builder import compute_first_model, rehearse_expo
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.encoding import decode
 from flobc.results.figures import SiteFigures
-from flobc.results.measuring import Alone, describe_site, measure_site
+from flobc.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
 from flobc.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
 from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.proposals import SCHEMA, find_options
@@ -44,7 +44,7 @@ from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.split_overlap import describe_overlap
 from flobc.task_api.task import Splits, Task, Vector
 from flobc.task_api.train_settings import decode_train_settings
-from flobc.task_api.validation_budget import describe_sample, get_sample_size
+from flobc.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
 from flobc.tasks.task_code import get_agreed_task
 from flobc.text.formatting import show_size
 from flobc.user_code.importing import list_unmet
@@ -203,9 +203,9 @@ class Job:
         else:
             raise DataError("The task keeps its examples to itself, so a site can only train with it.")
         if self.plan.trains and (self.plan.has_validation or figures is None):
-            return counted.model_copy(update={"validated": self._count_validated(first)})
+            return self._count_validated(counted)
         if self.plan.trains:
-            return counted.model_copy(update={"validated": self._limit_to_sample(counted.validated, splits)})
+            return self._limit_to_sample(counted, task, splits)
         return counted
 
     def _take_step(self, first: Vector) -> int:
@@ -222,21 +222,24 @@ class Job:
             raise DataError("One training step gives weights that are not finite; check the data for missing values.")
         return result.examples
 
-    def _count_validated(self, first: Vector) -> int:
+    def _count_validated(self, counted: Check) -> Check:
         part = VALIDATION if self.plan.has_validation else TRAIN
         task = self._open_task(part, "validator")
         splits = self._load(task, part)
         if has_capability(task, PartitionedTask):
-            return task.evaluate(first, splits.validation).examples
+            return counted.model_copy(update={"validated": task.evaluate(self._first, splits.validation).examples})
         patients = _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
-        return self._limit_to_sample(patients, splits)
+        return self._limit_to_sample(counted.model_copy(update={"validated": patients}), task, splits)
 
-    def _limit_to_sample(self, patients: int, splits: Splits) -> int:
+    def _limit_to_sample(self, counted: Check, task: Task, splits: Splits) -> Check:
+        """A validator's losses are public, and hide a patient only among those of its sample."""
         size = get_sample_size(self._genesis)
         if size is None or size >= len(splits.validation):
-            return patients
+            return counted
         self._findings.append(Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(size)}."))
-        return min(patients, size)  # its losses are public, and hide a patient only among these
+        rows = choose_sample(splits.validation, size)
+        patients, classes = SiteData(splits, *read_origin(task)).count_sample(task, self._first, rows)
+        return counted.model_copy(update={"validated": patients, "sampled_classes": classes})
 
     def _open_task(self, part: str, role: str) -> Task:
         set_device(self.plan.choose_hardware("trainer")["FLOBC_DEVICE"])

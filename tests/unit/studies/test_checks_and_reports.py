@@ -267,6 +267,7 @@ def test_no_loss_gives_a_hidden_number_of_events_away(events):
     cells = (Cell(name="no", count=1000 - events), Cell(name="yes", count=events))
     figures = FIGURES.model_copy(update={"outcome": Characteristic(name="died", kind="category", cells=cells)})
     assert may_validate(DATASET, PASSED.model_copy(update={"figures": figures})) == (events == 5)
+    assert may_validate(DATASET, PASSED.model_copy(update={"sampled_classes": (20, events)})) == (events == 5)
 
 
 def test_invalid_figures_for_a_lower_threshold():
