@@ -16,7 +16,7 @@ from flobc.protocol.genesis import ModelSpec
 FILE_PREFIX = "file:"
 ADAPTER_CONFIG = "adapter_config.json"
 _BASE = "base_model_name_or_path"
-_ABOUT_ORIGIN = ("peft_version", "transformers_version", "revision", "is_local", "local_files_only")
+_ABOUT_ORIGIN = ("peft_version", "transformers_version", "is_local", "local_files_only")
 """These fields differ between parties that have the same model."""
 
 
@@ -31,8 +31,9 @@ def compute_file_digest(path: Path) -> bytes:
     if not path.name.endswith("config.json"):
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").digest()
+    ignored = _ABOUT_ORIGIN if path.name == ADAPTER_CONFIG else (*_ABOUT_ORIGIN, "revision")  # peft loads this commit
     try:
-        fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in _ABOUT_ORIGIN}
+        fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in ignored}
     except (ValueError, AttributeError, RecursionError) as error:
         raise DataError(f"{path.name} is damaged ({error})") from error
     if PureWindowsPath(str(fields.get(_BASE))).anchor:  # each party has its base in another folder
@@ -52,6 +53,6 @@ def find_other_file(folder: Path, model: ModelSpec) -> str | None:
 def describe_other_file(name: str) -> str:
     """Return the sentence for a party whose task writes another file than the chain's."""
     return (
-        f"The model's {name} is not that of the chain; use the tokenizer, the adapter, and the versions of "
-        "transformers and peft with which the chain was created."
+        f"The model's {name} is not that of the chain; use the tokenizer, the adapter, the base's revision "
+        "(OWNER/NAME@REVISION), and the versions of transformers and peft with which the chain was created."
     )

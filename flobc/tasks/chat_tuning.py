@@ -7,7 +7,7 @@ import inspect
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 from typing import Any
 
 import numpy as np
@@ -17,8 +17,8 @@ from torch import nn
 
 from flobc.data.chats import CHATS, Chat
 from flobc.data.loader import build_data_options, build_splits, describe_left_out, load_own
-from flobc.data.task_uri import ALL_WEIGHTS, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
-from flobc.errors import DataError, UsageError
+from flobc.data.task_uri import ALL_WEIGHTS, ENCODING, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
+from flobc.errors import DataError, ProtocolError, UsageError
 from flobc.extras import require_extras
 from flobc.frameworks.chat_templates import encode_chats, encode_question
 from flobc.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
@@ -26,13 +26,15 @@ from flobc.frameworks.pytorch.batches import Batch, load_batch
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
-from flobc.frameworks.pytorch.model_factory import read_vector
+from flobc.frameworks.pytorch.model_factory import compute_digest, read_vector
 from flobc.frameworks.pytorch.model_probe import ModelTraits
 from flobc.frameworks.pytorch.nested_labels import require_tensor
 from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
 from flobc.frameworks.pytorch.placement import find_device
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
-from flobc.task_api.model_files import ADAPTER_CONFIG
+from flobc.protocol.encoding import decode
+from flobc.protocol.genesis import Genesis
+from flobc.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX
 from flobc.task_api.task import DataSource, Evaluation, Examples, Indices, Splits, Vector
 from flobc.tasks.export_files import read_exported_encoding
 from flobc.tasks.own_data import DataTask, add_encoding
@@ -256,6 +258,26 @@ def _choose_precision(base: str) -> dict[str, Any]:
     return {"dtype": torch.float32, "quantization_config": config}
 
 
+def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
+    """Return an exported adapter on its base, which must be the chain's (CHAIN-19). **Raises** UsageError."""
+    try:
+        tensors = decode(Genesis, (folder / "genesis").read_bytes()).model.tensors
+    except (OSError, ProtocolError) as error:
+        raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
+    peft = import_library("peft")
+    base = str(load_files(peft.PeftConfig, str(folder)).base_model_name_or_path)
+    advice = f"in a copy of {folder}, set base_model_name_or_path in {ADAPTER_CONFIG} to the path of the chain's base."
+    if PureWindowsPath(base).anchor and not Path(base).is_dir():
+        raise UsageError(f"The base model {base} is not on this machine; {advice}")
+    module = load_files(peft.AutoPeftModelForCausalLM, str(folder), **options)
+    state = module.state_dict()
+    for tensor in tensors:
+        is_of_base = tensor.kind == "frozen" and tensor.name != ENCODING and not tensor.name.startswith(FILE_PREFIX)
+        if is_of_base and (tensor.name not in state or compute_digest(state[tensor.name]) != tensor.digest):
+            raise UsageError(f"The base model {base} differs from the chain's in {tensor.name}; {advice}")
+    return module
+
+
 class ExportedChatModel:
     """The exported folder of a chat model, on the base that it names. **Raises** UsageError if it cannot be loaded."""
 
@@ -264,10 +286,12 @@ class ExportedChatModel:
             raise UsageError(f"{folder.name} has no tokenizer; export a folder, with an --out without extension.")
         self._tuning = parse_tuning(read_exported_encoding(folder)["tune"])
         self._tokenizer = load_tokenizer(str(folder))
-        loader = import_library("transformers").AutoModelForCausalLM
+        options = _choose_precision(self._tuning.base)
         if (folder / ADAPTER_CONFIG).exists():
-            loader = import_library("peft").AutoPeftModelForCausalLM
-        self._module = load_files(loader, str(folder), **_choose_precision(self._tuning.base)).eval()
+            self._module = _load_adapter(folder, options)
+        else:
+            self._module = load_files(import_library("transformers").AutoModelForCausalLM, str(folder), **options)
+        self._module.eval()
 
     def answer(self, chat: Chat) -> str:
         """Return the answer to a chat's last question, always with the most likely next token."""

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from safetensors.numpy import load_file, save_file
 
 from flobc import DataSource, Examples, Splits, TrainSettings, get_task, run
 from flobc.cli.main import main
@@ -85,6 +86,14 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
     (base / "chat_template.jinja").write_text(f"please {TEMPLATE}")
     with pytest.raises(UsageError, match=r"chat_template\.jinja is not that of the chain"):
         validate_same_model(other, genesis)
+
+    weights = {name: 2 * values for name, values in load_file(base / "model.safetensors").items()}
+    base.rename("moved")
+    with pytest.raises(UsageError, match=r"not on this machine; .* set base_model_name_or_path"):
+        predict(Path("out"), Path("chats.jsonl"))
+    save_file(weights, shutil.copytree("moved", base) / "model.safetensors")
+    with pytest.raises(UsageError, match="differs from the chain's"):
+        predict(Path("out"), Path("chats.jsonl"))
 
 
 TURNS = build_chat("cat says meow", "meow", "dog", "woof")

@@ -17,6 +17,7 @@ from flobc.frameworks.tensor_files import TensorReport, compare_tensors
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.protocol.genesis import ModelSpec, TensorSpec
+from flobc.task_api.model_files import compute_file_digest
 from flobc.task_api.task import compute_tensor_digest
 from tests.support.small_chain import flip_byte
 
@@ -124,6 +125,13 @@ def test_invalid_place_of_a_full_model(folder, name):
     rewrite_manifest(folder)
     with pytest.raises(VerificationError, match=name):
         verify_model(folder)
+
+
+def test_an_adapters_digest_covers_the_revision_of_its_base(tmp_path):
+    (file := tmp_path / "adapter_config.json").write_text('{"revision": "a"}')
+    first = compute_file_digest(file)
+    file.write_text('{"revision": "b"}')
+    assert compute_file_digest(file) != first
 
 
 def test_invalid_link(folder, genuine):
