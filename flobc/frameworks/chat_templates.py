@@ -8,6 +8,7 @@ next special token. Each answer includes its end token, or the model would never
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -112,6 +113,12 @@ def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *
         raise UsageError(
             f"{tokenizer.name_or_path} has no chat template; choose a model for chats, whose name often ends in "
             "Instruct, or give each line a prompt and a completion as plain texts."
+        )
+    # These are no variables of the template: they would replace it, or change how it is applied.
+    reserved = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
+    if refused := (chat.options.keys() & reserved) - {"tools", "documents"}:
+        raise DataError(
+            f"A chat's chat_template_kwargs set {min(refused)}, which would override the model's template; remove it."
         )
     try:
         options = {**chat.options, "tokenize": False, "add_generation_prompt": is_prompt}

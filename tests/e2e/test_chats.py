@@ -156,6 +156,7 @@ def test_chats_without_room_for_an_answer_are_counted(caplog):
         ('{"messages": [{"from": "human"}]}', "", "each with a role"),
         ('{"messages": []}', "", "needs a list of messages"),
         ('{"prompt": "cat"}', "", "has no answer"),
+        (json.dumps({"messages": TURNS, "chat_template_kwargs": {"chat_template": "cat"}}), "", "would override"),
         ("", "&partition_by=town", "60 of 60 chats have no field 'town'"),
         ("", "&label=site", "take no --label"),
         ("", "&tune=all:base=4bit", "must be one of float32, bfloat16, not"),
