@@ -168,11 +168,14 @@ class ExportMixin:
         info = self.model_info()
         module = self._factory.build(seed=0)
         cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
+        run = None
         try:
             run = self._choose_run(module)
             expected = observe(move_weights(module), run)
         except Exception as error:  # a proposer has no data, and the first training explains a model that fails
-            logger.info("The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
+            lacks_data = run is None and isinstance(error, DataError | FileNotFoundError)
+            level = logging.INFO if lacks_data else logging.WARNING
+            logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
             return
         vector = read_vector(module, info)
         with tempfile.TemporaryDirectory() as folder:
