@@ -43,6 +43,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     height = choose_height(reader)
     vector = read_model(reader, height)
     encoding, origin = read_origin(task)
+    table = origin if isinstance(origin, TableRows) else None
     exact = None if table is None else read_encoding(encoding, "The task")
     training, remarks = describe_training(reader, run.site_nodes, height)
     methods = (

@@ -65,7 +65,9 @@ def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     cells = check.figures.outcome.cells if check.figures and check.figures.outcome and not dataset.validation else ()
     counts = [cell.count for cell in cells if cell.count]
     # Of two classes, the loss of a constant answer gives the number of events.
-    has_few_events = any(len(each) == 2 and min(each) < dataset.min_patients for each in (counts, check.sampled_classes))
+    has_few_events = any(
+        len(each) == 2 and min(each) < dataset.min_patients for each in (counts, check.sampled_classes)
+    )
     return dataset.validation_path is not None and check.validated >= dataset.min_patients and not has_few_events
 
 

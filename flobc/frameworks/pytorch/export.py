@@ -173,7 +173,7 @@ class ExportMixin:
             run = self._choose_run(module)
             expected = observe(move_weights(module), run)
         except Exception as error:  # a proposer has no data, and the first training explains a model that fails
-            lacks_data = run is None and isinstance(error, DataError | FileNotFoundError)
+            lacks_data = run is None and isinstance(error, DataError)
             level = logging.INFO if lacks_data else logging.WARNING
             logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
             return

@@ -97,3 +97,14 @@ def test_sharing_a_base_changes_no_result(kind, monkeypatch):
     found, builds = train()
     assert found == expected
     assert (builds == 1) == (kind == "plain")
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_a_rehearsal_that_fails_warns_unless_data_is_missing(has_data, tmp_path, caplog):
+    task = TorchTask(
+        "own", lambda: nn.Linear(3, 2), lambda _: Splits(ROWS, ROWS, ROWS) if has_data else np.load(tmp_path / "absent")
+    )
+    with caplog.at_level("INFO", "flobc"):
+        task.rehearse_export(build_model_spec(task.model_info(), 64), None)
+    levels = [each.levelname for each in caplog.records if "cannot be rehearsed" in each.message]
+    assert levels == ["WARNING" if has_data else "INFO"]

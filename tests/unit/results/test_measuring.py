@@ -26,7 +26,7 @@ from flobc.errors import DataError
 from flobc.results.cohort import describe_numbers
 from flobc.results.disclosure import release, suppress_cells
 from flobc.results.figures import Cell, Flow, SiteFigures, parse_figures
-from flobc.results.measuring import Alone, describe_site, measure_site
+from flobc.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
 from tests.support.simulated_patients import draw_figures
 
 
@@ -269,3 +269,10 @@ def test_metrics_leave_only_if_the_other_rows_have_no_small_cell(without, events
         assert all(5 <= round(each.patients * each.observed.value) <= each.patients - 5 for each in found.groups)
     elif found is not None:
         assert (found.events, found.metrics["accuracy"].minus_constant) == (None, None)
+
+
+def test_a_sample_has_its_own_patients_and_events(tmp_path):
+    columns = draw_columns() | {"id": [row // 5 for row in range(500)], "y": [row // 250 for row in range(500)]}
+    task, splits, vector = load(tmp_path, columns, group_by="id")
+    rows = np.array([0, 1, 5, 10, 98, 99])
+    assert SiteData(splits, *read_origin(task)).count_sample(task, vector, rows) == (4, (3, 1))
