@@ -107,7 +107,8 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
     **Raises** UsageError if the proposal would reveal a person.
     """
     if task.has_chats:
-        logger.warning("In the figures of each site, a chat counts as one person.")
+        counted = f"each {task.group_by!r}" if task.group_by else "a chat"
+        logger.warning("In the figures of each site, %s counts as one person.", counted)
         return b""
     if sample.schema is not None:
         return _format(_read_given(sample.schema, task, sample, is_private=is_private))

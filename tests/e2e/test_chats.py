@@ -26,7 +26,7 @@ from flobc.task_api.validation_budget import sample_evenly
 from flobc.tasks.evaluate import evaluate_export
 from flobc.tasks.predict import predict
 from tests.support.chats import CHATS, TEMPLATE, build_chat, require_exported, write_chat_model, write_chats
-from tests.support.memory_sites import memory_sites
+from tests.support.memory_sites import memory_sites, run_job
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -224,11 +224,13 @@ def test_a_site_checks_a_study_on_chats(tmp_path):
     assert (check.findings, check.trained, proposal.schema) == ((), 72, b"")
 
 
-def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path):
+def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path, monkeypatch):
+    checks = []  # a steward's view lacks the validator's count
+    monkeypatch.setattr("tests.support.memory_sites.run_job", lambda *job: checks.append(run_job(*job)) or checks[-1])
     (chats := tmp_path / "own").mkdir()
     for part in ("train", "validation", "test"):
         users = [max(index, 10) if part == "validation" else index for index in range(30)]
-        lines = (json.dumps({"messages": CHATS[0], "user": f"{part} {user}"}) for user in users)
+        lines = (json.dumps({"messages": CHATS[at % 2], "user": f"{part} {user}"}) for at, user in enumerate(users))
         (chats / f"{part}.jsonl").write_text("\n".join(lines))
     with memory_sites(tmp_path) as sites:
         sites["south"].runner.table = chats
@@ -242,7 +244,7 @@ def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path):
     assert "30 test examples are also training examples" in said, check
     assert "a sample of 24" in said
     sample = sample_evenly(Examples(np.arange(30).clip(10), np.zeros((30, 2))), 24)
-    assert check.validated == len(np.unique(sample.features)) < 20
+    assert checks[-1].validated == len(np.unique(sample.features)) < 20
 
 
 def test_invalid_loader_with_a_tokenizer_from_elsewhere(base):
