@@ -35,6 +35,7 @@ from flobc.studies.proposals import SCHEMA, ProposedStudy, find_options
 from flobc.studies.recomputing import count_update_bytes
 from flobc.studies.records import Proposal
 from flobc.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
+from flobc.tasks.registry import SCRIPT
 from flobc.text.formatting import show_count, show_size, show_text
 from flobc.user_code.importing import REQUIREMENTS
 
@@ -433,6 +434,8 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     count = len(_list_validators(review))
     if count and not get_fault_tolerance(count):
         yield "with fewer than 4 validators, the study stops if one of them fails"
+    if proposal.genesis.task.startswith(f"{SCRIPT}:"):
+        yield "only the script reads the data, so each example that it states counts as a patient"
     training = decode_train_settings(proposal.genesis.training)
     examples = training.fewest_examples
     if not proposal.genesis.params.privacy.noise and 0 < examples < FEWEST_EXAMPLES:

@@ -196,9 +196,6 @@ class Job:
         if (figures := self.measure(first if self._proposal.kind == "validation" else None)) is not None:
             counted = _count(figures)
         elif self.plan.trains:
-            self._warn(
-                "data", "Only the study's code reads the data, so each example that it states counts as a patient."
-            )
             counted = Check(patients=trained, trained=trained)
         else:
             raise DataError("The task keeps its examples to itself, so a site can only train with it.")
