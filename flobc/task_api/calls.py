@@ -122,4 +122,4 @@ def closing_task(task: Task) -> Iterator[None]:
         yield
     finally:
         if has_capability(task, ProcessTask):
-            task.close()
+            task.stop_processes()

@@ -88,10 +88,10 @@ class ProcessTask(Protocol):
     def assign_node(self, role: str, index: int, launcher: str) -> None:
         """Say which ``trainer`` or ``validator`` a service is, and with which command its site starts processes."""
 
-    def list_problems(self) -> Sequence[str]:
+    def list_stopped(self) -> Sequence[str]:
         """Return a sentence for each process that has lately stopped. This must not wait for any of them."""
 
-    def close(self) -> None:
+    def stop_processes(self) -> None:
         """Stop all processes. A later call starts them again."""
 
 

@@ -5,7 +5,7 @@ import re
 import shlex
 import subprocess
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import numpy as np
@@ -16,6 +16,7 @@ from safetensors import safe_open
 from flobc import DataSource, TrainSettings, UsageError, get_task, run
 from flobc.cli.main import main
 from flobc.ops.local.free_ports import find_free_port
+from flobc.task_api.calls import closing_task
 from flobc.task_api.model_spec import build_model_spec
 from tests.support.waiting import wait_until
 from tests.support.warm_python import warm_python
@@ -62,7 +63,7 @@ def _launcher(python, tmp_path, monkeypatch):
 @pytest.fixture
 def open_task():
     def open_one(name, sites=1):
-        task = stack.enter_context(closing(get_task(name)))
+        stack.enter_context(closing_task(task := get_task(name)))
         splits = task.load_partitions(DataSource(), sites)
         return task, splits, task.initial_vector(0)
 

@@ -15,6 +15,7 @@ from flobc.chain.readers import open_chain
 from flobc.model_export.export import read_model
 from flobc.numerics.codecs.chunking import decode_update
 from flobc.runtime.participation_monitor import read_health_issues
+from flobc.task_api.calls import closing_task
 from flobc.task_api.model_spec import build_step_coding
 from tests.support.system import whole_system
 from tests.support.warm_python import warm_python
@@ -98,7 +99,7 @@ def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_kille
 
         Path("paused").unlink()
         monkeypatch.setenv("FLOBC_LAUNCHER", shlex.join(python))
-        with closing(get_task(TASK)) as task:
+        with closing_task(task := get_task(TASK)):
             shards = task.load_partitions(DataSource(), 3).train
             for model, published in zip(models, payloads, strict=True):
                 updates = [

@@ -126,7 +126,7 @@ class ScriptTask:
 
     def load_partitions(self, source: DataSource, partitions: int) -> Splits:
         """Return an example for each trainer and validator. Scripts that ran on other data are stopped."""
-        self.close()
+        self.stop_processes()
         self._source = source
         self._count = partitions
         self._has_partitions = True
@@ -141,11 +141,11 @@ class ScriptTask:
         self._launcher = launcher
         self._is_service = True
 
-    def list_problems(self) -> Sequence[str]:
+    def list_stopped(self) -> Sequence[str]:
         """Return why scripts have stopped, as long as they have not answered again."""
         return [node.problem for node in list(self._nodes.values()) if node.problem]
 
-    def close(self) -> None:
+    def stop_processes(self) -> None:
         """Stop all scripts."""
         nodes, self._nodes = self._nodes, {}
         for node in nodes.values():
@@ -173,7 +173,7 @@ class ScriptTask:
 
     def _seed_by_parameter(self) -> tuple[Description, Vector]:
         if self._by_parameter is None:
-            self.close()  # a device may have no room for a second model
+            self.stop_processes()  # a device may have no room for a second model
             with closing(self._launch(_Node(*self._own), "by_parameter")) as process:
                 self._by_parameter = process.wait_for(Description, _NO_LOOP), process.read_vector()
         return self._by_parameter

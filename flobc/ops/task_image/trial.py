@@ -84,7 +84,7 @@ def measure_task(name: str, data: Path | None) -> Measurement:
 def _measure_peak(task: Task) -> int:
     if not has_capability(task, ProcessTask):
         return get_max_memory()
-    task.close()  # the system reports only on children that have ended
+    task.stop_processes()  # the system reports only on children that have ended
     return get_max_memory() + get_max_memory(resource.RUSAGE_CHILDREN)
 
 

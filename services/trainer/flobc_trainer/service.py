@@ -145,11 +145,11 @@ def watch_task(task: Task, health_issues: HealthIssues, loop: EventLoop) -> None
         return
 
     def look() -> None:
-        health_issues.update("the script", " ".join(task.list_problems()) or None)
+        health_issues.update("the script", " ".join(task.list_stopped()) or None)
         loop.scheduler.call_later(RETRY_MS, look)
 
     look()
-    loop.on_stop.append(task.close)
+    loop.on_stop.append(task.stop_processes)
 
 
 def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:
