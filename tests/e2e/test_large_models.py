@@ -104,10 +104,10 @@ class Script(Counting):
 
     def assign_node(self, role, index, launcher): ...
 
-    def list_problems(self):
+    def list_stopped(self):
         return []
 
-    def close(self): ...
+    def stop_processes(self): ...
 
 
 @pytest.mark.parametrize(("given", "steps"), [({}, 4), ({"validation_examples": 80}, 10)])
