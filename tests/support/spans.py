@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from pydantic import TypeAdapter
 
 from flobc.adapters.opentelemetry import SdkTracer
-from flobc.adapters.opentelemetry.tracer import describe_span
+from flobc.adapters.opentelemetry.tracer import SystemIdGenerator, describe_span
 
 TRACE = f"00-{'a' * 32}-{'b' * 16}-01"
 
@@ -61,7 +61,7 @@ class KeptSpans:
 
     def __init__(self) -> None:
         self._kept = InMemorySpanExporter()
-        provider = TracerProvider(shutdown_on_exit=False)
+        provider = TracerProvider(shutdown_on_exit=False, id_generator=SystemIdGenerator())
         provider.add_span_processor(SimpleSpanProcessor(self._kept))
         self.tracer = SdkTracer(provider)
 

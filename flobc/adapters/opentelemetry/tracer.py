@@ -9,6 +9,7 @@ import json
 import logging
 import os
 import random
+import secrets
 import threading
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,6 +19,7 @@ from opentelemetry.context import Context
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import ReadableSpan, SpanLimits, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
+from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
 from opentelemetry.trace import Link, NonRecordingSpan, SpanContext, Status, StatusCode, TraceFlags, set_span_in_context
 from opentelemetry.trace import Span as Noted
 
@@ -26,6 +28,18 @@ from flobc.ports.telemetry import MAX_TRACES, Span, Tracer, get_span_id, get_tra
 
 CLOSE_S = 2.0
 """How long writing or sending the last spans may delay the end of a service."""
+
+
+class SystemIdGenerator(RandomIdGenerator):
+    """Draws ids from the operating system. The SDK uses Python's generator, which a training seeds and restores."""
+
+    def generate_span_id(self) -> int:
+        """Return 64 bits that are not all 0."""
+        return secrets.randbits(64) or 1
+
+    def generate_trace_id(self) -> int:
+        """Return 128 bits that are not all 0."""
+        return secrets.randbits(128) or 1
 
 
 class SdkSpan(Span):
@@ -171,6 +185,7 @@ def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer 
     named = Resource({"service.name": service, "service.instance.id": node})
     try:
         provider = TracerProvider(
+            id_generator=SystemIdGenerator(),
             resource=named.merge(OTELResourceDetector().detect()),
             shutdown_on_exit=False,
             span_limits=SpanLimits(max_links=MAX_TRACES),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import random
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flobc.adapters.opentelemetry.tracer import SystemIdGenerator
 from flobc.errors import TransientError
 from flobc.node.schedulers import WallScheduler
 from flobc.node.topic_threads import Outbox
@@ -213,3 +215,10 @@ def test_log_lines_name_the_trace_that_they_belong_to() -> None:
     assert (named["trace_id"], named["span_id"], named["linked_trace_ids"]) == ("a" * 32, "b" * 16, ["c" * 32])
     with within(TRACE):
         assert read_log()["trace_id"] == "a" * 32
+
+
+def test_ids_do_not_repeat_when_a_training_restores_pythons_generator() -> None:
+    state, ids = random.getstate(), SystemIdGenerator()
+    first = {ids.generate_span_id(), ids.generate_trace_id()}
+    random.setstate(state)
+    assert first.isdisjoint({ids.generate_span_id(), ids.generate_trace_id()})
