@@ -106,7 +106,7 @@ COPY --from=torch /opt/torch /opt/torch
 COPY --from=learner-packages /opt/venv /opt/venv
 COPY --from=library /app /app
 COPY --from=kernels /usr/local/share/flobc /usr/local/share/flobc
-ENV PYTHONPATH=/app:/opt/torch
+ENV PYTHONPATH=/app:/opt/torch PATH=$PATH:/opt/torch/bin
 
 FROM learner AS validator
 COPY services/validator/flobc_validator /app/flobc_validator
@@ -139,7 +139,7 @@ COPY --from=torch /opt/torch /opt/torch
 COPY --from=site-packages /opt/venv /opt/venv
 COPY --from=library /app /app
 COPY --from=kernels /usr/local/share/flobc /usr/local/share/flobc
-ENV PYTHONPATH=/app:/opt/torch
+ENV PYTHONPATH=/app:/opt/torch PATH=$PATH:/opt/torch/bin
 COPY services/ledger/flobc_ledger /app/flobc_ledger
 COPY services/explorer/flobc_explorer /app/flobc_explorer
 COPY services/validator/flobc_validator /app/flobc_validator

@@ -209,8 +209,7 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
     if kinds[0] not in TABLES:
         raise DataError(
             f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
-            "or write a "
-            "task for other data."
+            "or write a task for other data."
         )
     tables = [read_any_table(each) for each in files]
     if path.is_file():

@@ -115,6 +115,12 @@ def assign_node(task: Task, role: str, index: int, launcher: str) -> None:
         task.assign_node(role, index, launcher)
 
 
+def assign_all_nodes(task: Task) -> None:
+    """Tell a task with processes that this process runs all nodes."""
+    if has_capability(task, ProcessTask):
+        task.assign_all_nodes()
+
+
 @contextmanager
 def closing_task(task: Task) -> Iterator[None]:
     """Context manager: stop the task's processes afterwards, so that they free their devices."""

@@ -88,8 +88,11 @@ class ProcessTask(Protocol):
     def assign_node(self, role: str, index: int, launcher: str) -> None:
         """Say which ``trainer`` or ``validator`` a service is, and with which command its site starts processes."""
 
+    def assign_all_nodes(self) -> None:
+        """Say that this process runs all nodes. Otherwise ``initial_vector`` must not depend on a site's data."""
+
     def list_stopped(self) -> Sequence[str]:
-        """Return a sentence for each process that has lately stopped. This must not wait for any of them."""
+        """Return a sentence for each process that has lately stopped or is silent. This must not wait for any."""
 
     def stop_processes(self) -> None:
         """Stop all processes. A later call starts them again."""

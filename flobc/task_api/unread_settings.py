@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cache
 from typing import Any
 
 from flobc.errors import UsageError
 from flobc.task_api.capabilities import LoopDeclaringTask, SuggestingTask, has_capability
 from flobc.task_api.task import ModelInfo, Task
 from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
-
-logger = logging.getLogger(__name__)
+from flobc.text.warning_once import warn_once
 
 _SCHEDULE = ("warmup_rounds", "schedule", "schedule_rounds")
 """FLoBC applies these to the learning rate, so a loop has to read only that."""
@@ -60,7 +57,7 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
             is_request = name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_own(task)[name]
             if settings.round == 1 and is_request:
                 raise UsageError(sentence)
-            _warn_once(sentence)
+            warn_once(sentence)
 
 
 def list_model_settings(info: ModelInfo) -> dict[str, Any]:
@@ -86,8 +83,3 @@ def _list_asked(task: Task, settings: TrainSettings) -> list[str]:
         if value not in (None, own[name]) or (name in _ADDITIONS and value != off[name])
     ]
     return sorted(asked, key=lambda name: name not in _SCHEDULE)  # a schedule also makes the rate differ
-
-
-@cache
-def _warn_once(sentence: str) -> None:
-    logger.warning("%s", sentence)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import hashlib
 import inspect
 import logging
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path, PureWindowsPath
 from typing import Any
@@ -25,6 +27,8 @@ from flobc.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint
 from flobc.frameworks.pytorch.batches import Batch, load_batch
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.device import get_device
+from flobc.frameworks.pytorch.distinct_tokens import computing_distinct_tokens
+from flobc.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
 from flobc.frameworks.pytorch.model_factory import compute_digest, read_vector
 from flobc.frameworks.pytorch.model_probe import ModelTraits
@@ -175,6 +179,12 @@ class ChatTask(DataTask):
             draws_training=draws, draws_evaluation=False, recomputes=False, remembers=True, moving=frozenset()
         )
 
+    def _hook(self, replica: FlatModule, batches: Iterator[Batch]) -> Iterator[Batch]:
+        """Yield the batches. Meanwhile the module computes equal tokens once, unless dropout makes them differ."""
+        draws = replica.module.training and (self._traits is None or self._traits.draws_training)
+        with nullcontext() if draws else computing_distinct_tokens(replica.module):
+            yield from batches
+
     def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
         return (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
 
@@ -222,7 +232,7 @@ def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = 
     found: dict[int, Sums] = {}
     for rows in _group_by_length(np.sum(examples.features["attention_mask"], axis=1)):
         batch = _trim(load_batch(examples[rows], find_device(module), None), skips_prompts=skips_prompts)
-        with torch.no_grad():
+        with torch.no_grad(), computing_distinct_tokens(module):
             logits = batch.feed(module, feeds_labels=True).logits[:, :-1]
         for row, outputs, targets in zip(rows.tolist(), logits, require_tensor(batch.labels)[:, 1:], strict=True):
             scores, labels = outputs[targets != IGNORED].float(), targets[targets != IGNORED]
@@ -314,10 +324,18 @@ class ExportedChatModel:
             logger.warning("An answer is cut after %d tokens, because the model did not end it.", room)
         return str(self._tokenizer.decode(tokens, skip_special_tokens=True)).strip()
 
-    def measure(self, chats: Sequence[Chat]) -> dict[str, float]:
-        """Return the number of examples, and the loss and accuracy of their answers' tokens."""
+    def measure(self, chats: Sequence[Chat], sites: Sequence[str]) -> list[dict[str, Any]]:
+        """Return a row for all chats, and for each of several ``sites``. Loss and accuracy are those of the answers."""
         encoded = encode_chats(self._tokenizer, chats, _limit_length(self._tuning, self._module.config))
         for warning in encoded.warnings:
             logger.warning("%s", warning)
-        found = _summarise(_score_each(self._module, encoded.examples))
-        return {"examples": found.examples, "loss": found.loss, "accuracy": found.accuracy}
+        scored = _score_each(self._module, encoded.examples)
+        by_site = defaultdict(list)
+        for index, sums in zip(encoded.kept, scored, strict=True):
+            by_site[sites[index]].append(sums)
+        parts = [("all", scored), *(sorted(by_site.items()) if len(set(sites)) > 1 else ())]
+        found = ((site, _summarise(part)) for site, part in parts)
+        return [
+            {"site": site, "examples": each.examples, "loss": each.loss, "accuracy": each.accuracy}
+            for site, each in found
+        ]

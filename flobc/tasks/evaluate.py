@@ -78,11 +78,7 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
 def _evaluate_chats(model: Path, data: Path, site_field: str) -> Results:
     lines = read_chats(list_chat_files(data) or [data])
     sites = read_field(lines, site_field) if site_field else [line.file for line in lines]
-    exported = ExportedChatModel(model)
-    rows = [{"site": "all", **exported.measure([line.chat for line in lines])}]
-    for site in sorted(set(sites)) if len(set(sites)) > 1 else ():
-        chats = [line.chat for line, name in zip(lines, sites, strict=True) if name == site]
-        rows.append({"site": site, **exported.measure(chats)})
+    rows = ExportedChatModel(model).measure([line.chat for line in lines], sites)
     return Results(rows, [f"FLoBC cannot tell whether examples of {data.name} trained this model"], [])
 
 

@@ -145,7 +145,8 @@ def _import_file(path: Path, attribute: str) -> Task:
     """Return a task of a Python file. Its folder is searched for imports, as if Python ran the file."""
     if not path.is_file():
         raise UsageError(f"There is no file {path.absolute()}; check the path.")
-    if re.search(rb"\bfederate\(", read_source(path)):  # importing it would run its whole training
+    source = read_source(path)
+    if re.search(rb"\bfederate\(", source) and b"def federate(" not in source:  # importing would run its training
         raise UsageError(f"{path} is a training script; name it as {SCRIPT}:{path}.")
     folder = path.absolute().parent
     if attribute:

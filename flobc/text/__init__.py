@@ -1,1 +1,1 @@
-"""Text for people: tables, counted nouns, and suggestions for mistyped names."""
+"""Text for people: tables, counted nouns, warnings, and suggestions for mistyped names."""

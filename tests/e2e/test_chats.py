@@ -6,6 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 from safetensors.numpy import load_file, save_file
 
 from flobc import DataSource, Examples, Splits, TrainSettings, get_task, run
@@ -25,7 +26,7 @@ from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.validation_budget import sample_evenly
 from flobc.tasks.evaluate import evaluate_export
 from flobc.tasks.predict import predict
-from tests.support.chats import CHATS, TEMPLATE, build_chat, require_exported, write_chat_model, write_chats
+from tests.support.chats import CHATS, TEMPLATE, WORDS, build_chat, require_exported, write_chat_model, write_chats
 from tests.support.memory_sites import memory_sites, run_job
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -56,6 +57,9 @@ def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
     assert predict(Path("out"), Path("new.jsonl")).values == ["meow", "woof woof"]
     rows = evaluate_export(Path("out"), Path("chats.jsonl"), "site").rows
     assert [(row["examples"], row["accuracy"]) for row in rows] == [(60, 1), (20, 1), (20, 1), (20, 1)]
+    long = {"messages": build_chat("cat " * 1100, "meow"), "site": "without-answers"}
+    Path("long.jsonl").write_text(f"{json.dumps(long)}\n{Path('chats.jsonl').read_text()}")
+    assert evaluate_export(Path("out"), Path("long.jsonl"), "site").rows == rows
 
 
 def test_invalid_tokenizer_template_or_adapter_configuration(base):
@@ -210,6 +214,35 @@ def test_chats_that_share_a_pass_keep_their_own_scores(base):
     task.measure(vector, chats)
     for chat in (chats[row : row + 1] for row in range(4)):
         assert task.measure(vector, chat)["loss"] == pytest.approx(task.evaluate(vector, chat).loss, rel=1e-5)
+
+
+@pytest.mark.parametrize("tune", ["lora", "all"])
+@pytest.mark.parametrize(("dropout", "computed"), [(0.0, 6 + 6 + 1 + 3), (0.5, 3 * 12)])
+def test_a_common_beginning_is_computed_once_with_the_same_result(base, tune, dropout, computed):
+    config = json.loads((base / "config.json").read_text())
+    (base / "config.json").write_text(json.dumps(config | {"attention_dropout": dropout}))
+    tokens = np.random.default_rng(0).integers(2, 9, (3, 12))
+    tokens[:, :7] = tokens[0, :7]
+    tokens[:, 6] = [2, 3, 4]
+    mask = np.arange(12) < np.array([[12], [7], [9]])
+    chats = Examples({"input_ids": tokens, "attention_mask": mask.astype(int)}, np.where(mask, tokens, -100))
+    task = get_task(f"{TASK}&tune={tune}")
+    first = task.initial_vector(0) + np.random.default_rng(0).normal(0, 0.05, task.model_info().size).astype("f4")
+    rows = set()
+
+    def count(layer, arguments, _):
+        if isinstance(layer, torch.nn.Linear) and layer.out_features != len(WORDS):
+            rows.add(arguments[0].shape[:-1].numel())
+
+    with torch.nn.modules.module.register_module_forward_hook(count):
+        result = task.train(first, chats, TrainSettings(learning_rate=1, steps=1, batch_size=3), 0)
+    assert rows == {computed}
+    module = task.restore_model(first, build_model_spec(task.model_info(), 64))
+    loss = load_batch(chats, "cpu", None).feed(module, feeds_labels=True).loss
+    assert task.measure(first, chats)["loss"] == pytest.approx(loss.item(), rel=1e-5)
+    if not dropout:
+        gradient = torch.autograd.grad(loss, [each for each in module.parameters() if each.requires_grad])
+        np.testing.assert_allclose(first - result.vector, torch.cat([each.flatten() for each in gradient]), atol=1e-5)
 
 
 def test_a_site_checks_a_study_on_chats(tmp_path):

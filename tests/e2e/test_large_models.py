@@ -98,11 +98,22 @@ def test_a_loop_that_accumulates_more_batches_than_the_sample_has_still_scores(c
     assert caplog.text.count("as many steps as a trainer") == 1
 
 
-class Script(Counting):
+class Partitioned(Counting):
     def load_partitions(self, source, partitions):
         return self.load(source)
 
+
+def test_a_task_that_divides_its_data_has_no_budget():
+    """JOINT-3."""
+    task = Partitioned(adam(steps=20), has_own_loop=True)
+    assert "sample" not in train(task)
+    assert task.trainings == {160: 3}
+
+
+class Script(Partitioned):
     def assign_node(self, role, index, launcher): ...
+
+    def assign_all_nodes(self): ...
 
     def list_stopped(self):
         return []
@@ -110,8 +121,18 @@ class Script(Counting):
     def stop_processes(self): ...
 
 
-@pytest.mark.parametrize(("given", "steps"), [({}, 4), ({"validation_examples": 80}, 10)])
+@pytest.mark.parametrize(
+    ("given", "steps"),
+    [
+        ({}, 4),
+        ({"steps": 5}, 2),
+        ({"steps": 47}, 5),
+        ({"validation_examples": 73}, 10),
+        ({"validation_examples": 800}, 20),
+    ],
+)
 def test_a_validators_script_takes_fewer_steps_also_with_a_small_model(given, steps):
+    """JOINT-3."""
     task = Script(adam(steps=20), frozen=1, has_own_loop=True)
     train(task, **given)
     assert task.trainings == {8 * steps: 3}

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gc
+from collections import Counter
 from dataclasses import replace
 from importlib import import_module
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -388,6 +391,7 @@ def test_a_validator_gets_a_direction_from_a_warm_up_that_begins_at_zero(keras):
 
 def build_transformers_task(directory, settings, seen, **arguments):
     transformers = import_module("transformers")
+    gc.freeze()  # each training collects garbage, and would visit all of the library's objects
 
     class Shrinking(transformers.TrainerCallback):
         def on_step_end(self, args, state, control, model, **_):
@@ -460,8 +464,8 @@ def assert_rounds_equal_one_training(task, examples):
     )
 
 
-@pytest.mark.parametrize("place", ["attribute", "buffer", "callback", "optimizer", "mode"])
-def test_a_warm_up_that_lightning_does_not_know_continues(place):
+@pytest.mark.parametrize("place", ["attribute", "dictionary", "buffer", "callback", "optimizer", "mode"])
+def test_a_warm_up_that_lightning_does_not_know_continues(place, caplog):
     lightning = import_module("lightning")
 
     class Annealing(lightning.Callback):
@@ -477,6 +481,7 @@ def test_a_warm_up_that_lightning_does_not_know_continues(place):
             self.automatic_optimization = False
             self.layers = nn.Sequential(nn.BatchNorm1d(4), nn.Linear(4, 2))
             self._beta = 0.1
+            self.counts = self.layers.shared = Counter()
             self.register_buffer("scale", torch.zeros(2), persistent=False)
 
         def forward(self, rows):
@@ -485,8 +490,9 @@ def test_a_warm_up_that_lightning_does_not_know_continues(place):
         def training_step(self, batch):
             self._beta += place == "attribute"
             self.scale += place == "buffer"
+            self.counts["steps"] += place == "dictionary"
             loss = nn.functional.cross_entropy(self(batch[0]), batch[1])
-            self.manual_backward(loss * (self._beta + self.scale[0] + self.factor))
+            self.manual_backward(loss * (self._beta + self.scale[0] + self.factor + self.layers.shared["steps"]))
             for optimizer in self.optimizers():
                 optimizer.param_groups[0]["lr"] *= 1 + (place == "optimizer")
                 optimizer.step()
@@ -500,26 +506,56 @@ def test_a_warm_up_that_lightning_does_not_know_continues(place):
     assert_rounds_equal_one_training(
         TorchTask("own", Module, split(TABLE), fit_options={"callbacks": Annealing()}), TABLE
     )
+    assert "starts each round without" not in caplog.text
 
 
-@pytest.mark.parametrize("place", ["attribute", "variable", "accumulation", "frozen"])
-def test_a_warm_up_that_keras_does_not_know_continues(keras, place):
+@pytest.mark.parametrize("is_saved", [True, False])
+def test_a_counter_that_starts_anew_is_named(is_saved, caplog):
+    class Module(define_lightning()):
+        def __init__(self):
+            super().__init__()
+            self.schedule = SimpleNamespace(counts={"steps": 0})
+
+        def on_train_batch_end(self, *_):
+            self.schedule.counts["steps"] += 1
+
+        def on_save_checkpoint(self, checkpoint):
+            checkpoint["counts"] = dict(self.schedule.counts) if is_saved else {}
+
+        def on_load_checkpoint(self, checkpoint):
+            self.schedule.counts.update(checkpoint["counts"])
+
+    train_rounds(TorchTask("own", Module, split(TABLE), fit_options={"max_epochs": 2}), TABLE, range(2))
+    assert ("without what training has changed in schedule" in caplog.text) != is_saved
+
+
+@pytest.mark.parametrize("place", ["attribute", "dictionary", "callback", "variable", "accumulation", "frozen"])
+def test_a_warm_up_that_keras_does_not_know_continues(keras, place, caplog):
     class Model(keras.Sequential):
         beta = 1
 
         def compute_loss(self, *arguments, **options):
             self.beta += place == "attribute"
+            self.counts["steps"] += place == "dictionary"
             self.count.assign_add(int(place == "variable"))
-            return super().compute_loss(*arguments, **options) * (self.beta + int(self.count.value))
+            return super().compute_loss(*arguments, **options) * (
+                self.beta + self.counts["steps"] + int(self.count.value)
+            )
 
     class Freezing(keras.callbacks.Callback):
+        def __init__(self):
+            super().__init__()
+            self.counts = {"epochs": 0}
+
         def on_epoch_end(self, epoch, logs=None):
-            if place == "frozen" and epoch == 0:
+            self.counts["epochs"] += 1
+            if (place, self.counts["epochs"]) in (("frozen", 1), ("callback", 2)):
                 self.model.layers[0].trainable = False
 
     def build():
         model = Model([keras.layers.Dense(3), keras.layers.Dense(2, "softmax")])
         model.count = model.add_weight(shape=(), initializer="zeros", dtype="int32", trainable=False)
+        model.counts = {"steps": 0}
         model.build((None, 4))
         optimizer = keras.optimizers.SGD(0.1, 0.5, gradient_accumulation_steps=2 if place == "accumulation" else None)
         model.compile(optimizer, "sparse_categorical_crossentropy")
@@ -528,6 +564,7 @@ def test_a_warm_up_that_keras_does_not_know_continues(keras, place):
     loss = keras.losses.SparseCategoricalCrossentropy()
     task = TorchTask("own", build, split(TABLE), loss=loss, fit_options={"callbacks": Freezing()})
     assert_rounds_equal_one_training(task, TABLE)
+    assert "starts each round without" not in caplog.text
 
 
 def test_a_callback_of_transformers_keeps_its_numbers(tmp_path):

@@ -5,6 +5,7 @@ import re
 import shlex
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -14,9 +15,11 @@ import pytest
 from safetensors import safe_open
 
 from flobc import DataSource, TrainSettings, UsageError, get_task, run
+from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.ops.local.free_ports import find_free_port
 from flobc.task_api.calls import closing_task
+from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.model_spec import build_model_spec
 from tests.support.waiting import wait_until
 from tests.support.warm_python import warm_python
@@ -28,7 +31,7 @@ EXAMPLE = Path(__file__).parents[2] / "examples" / "script" / "train.py"
 ALONE = {"trainers": 1, "validators": 1, "preset": "fedavg", "codec": "int16"}
 STEPS = TrainSettings(epochs=None, steps=4, round=1)
 PLAIN = """
-import os, pathlib, random, numpy, torch, flobc
+import os, pathlib, random, time, numpy, torch, flobc
 from torch import nn
 index, role = int(os.environ["FLOBC_SCRIPT_INDEX"]), os.environ["FLOBC_SCRIPT_ROLE"]
 inputs = torch.randn(32 + 16 * index, 8)
@@ -49,7 +52,7 @@ for step in range(steps):
 @pytest.fixture(scope="module")
 def python():
     libraries = ("transformers:Trainer", "transformers:LlamaForCausalLM", "lightning", "keras", "sklearn.datasets")
-    with warm_python(*libraries, "flobc.frameworks.script.exchange") as command:
+    with warm_python(*libraries, "peft", "torch.distributed.fsdp", "flobc.frameworks.script.exchange") as command:
         yield command
 
 
@@ -65,6 +68,7 @@ def open_task():
     def open_one(name, sites=1):
         stack.enter_context(closing_task(task := get_task(name)))
         splits = task.load_partitions(DataSource(), sites)
+        task.assign_all_nodes()
         return task, splits, task.initial_vector(0)
 
     with ExitStack() as stack:
@@ -177,6 +181,37 @@ def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end
     assert [row["accepted"] for row in result.history] == [1] * 4
 
 
+def test_a_script_that_hangs_is_reported_and_starts_again(open_task, monkeypatch, caplog):
+    monkeypatch.setattr("flobc.frameworks.script.process._SILENT_S", 0.001)
+    task, splits, first = open_task(write(each="while step == 4 or os.path.exists('held'): time.sleep(0.01)"))
+    Path("held").touch()
+    with ThreadPoolExecutor(1) as pool:
+        training = pool.submit(task.train, first, splits.train, STEPS, 0)
+        try:
+            wait_until(lambda: "trainer 0 has not answered" in " ".join(task.list_stopped()))
+        finally:
+            Path("held").unlink()
+    assert not task.list_stopped()
+
+    monkeypatch.setattr("flobc.frameworks.script.process._HUNG_S", 0)
+    monkeypatch.setattr("flobc.frameworks.script.process._HUNG_FACTOR", 0)
+    np.testing.assert_array_equal(task.train(first, splits.train, STEPS, 0).vector, training.result().vector)
+    assert caplog.text.count("because it hung") == 1
+
+
+def test_a_loop_that_skips_failed_batches_cannot_hide_a_refusal():
+    each = "model.load_state_dict(old)\n    with contextlib.suppress(Exception): optimizer.step()"
+    name = write("import contextlib, copy; old = copy.deepcopy(model.state_dict())", f"if step == 1: {each}")
+    with pytest.raises(UsageError, match="loads other weights"):
+        run(task=name, rounds=1, steps=4, **ALONE)
+
+
+def test_the_wrappers_of_compiled_modules_are_in_no_name(open_task):
+    before = "model[0] = torch.compile(model[0], backend='eager'); model = torch.compile(model, backend='eager')"
+    task, _, _ = open_task(write(before))
+    assert [tensor.name for tensor in task.model_info().tensors] == ["0.weight", "0.bias", "2.weight", "2.bias"]
+
+
 @pytest.mark.parametrize(
     ("before", "each", "sentence"),
     [
@@ -254,6 +289,13 @@ def test_what_a_script_cannot_honour_is_refused_by_name(options, sentence):
         run(**{"task": write(), "rounds": 1} | options)
 
 
+def test_a_task_with_a_function_of_the_same_name_is_no_script():
+    Path("federating.py").write_text(
+        "import flobc\ndef federate(): return flobc.get_task('synthetic')\ntask = federate()"
+    )
+    assert get_task("federating.py:task").name == get_task("synthetic").name
+
+
 @pytest.mark.parametrize("is_seeded", [False, True])
 def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_task):
     seeds = "torch.manual_seed(1); numpy.random.seed(1); random.seed(1)" if is_seeded else "random.randbytes(9999)"
@@ -268,14 +310,18 @@ def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_ta
     assert (noises[0] == noises[1]).tolist() == [is_seeded] * 3
 
 
-def test_sites_with_unequal_data_build_the_same_first_model(open_task):
-    vectors = []
-    for index in range(2):
-        task, _, _ = open_task(write(), sites=2)
-        task.assign_node("validator", index, os.environ["FLOBC_LAUNCHER"])
-        vectors.append(task.initial_vector(0))
-    np.testing.assert_array_equal(*vectors)
-    assert len(np.unique(vectors[0])) == len(vectors[0])
+def test_a_genesis_takes_two_starts_and_a_site_with_other_data_builds_its_first_model():
+    name = write("model[1].fixed = torch.ones(8); print(file=open('starts', 'a'), flush=True)")
+    assert main(["ops", "genesis", "--task", name, "--dir", "chain"]) == 0
+    assert Path("starts").read_text() == "\n" * 2
+    genesis = load_genesis(Path("chain"))
+
+    task = get_task(name)
+    task.load_partitions(DataSource(), 2)
+    task.assign_node("validator", 1, os.environ["FLOBC_LAUNCHER"])
+    first = task.initial_vector(0)
+    assert compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model
+    assert len(np.unique(first)) == len(first)
 
 
 def test_rounding_to_bfloat16_is_no_part_of_an_update(open_task):

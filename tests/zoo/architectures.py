@@ -608,7 +608,8 @@ def kolmogorov_arnold() -> Task:
     def build() -> nn.Module:
         from kan import KAN  # noqa: PLC0415
 
-        return KAN(width=[8, 4, 3], grid=3, k=3, auto_save=False, symbolic_enabled=False)
+        # It would fit its first splines to noise with torch.linalg.lstsq, whose last bits differ from call to call.
+        return KAN(width=[8, 4, 3], grid=3, k=3, noise_scale=0, auto_save=False, symbolic_enabled=False)
 
     return TorchTask("kan", build, data.load_table(), ADAM)
 

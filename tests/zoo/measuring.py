@@ -68,11 +68,11 @@ def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) 
 
 
 def compare(architecture: Architecture, seeds: int) -> Comparison:
-    """Train the model with several seeds on a chain and plainly."""
+    """Train the model with several seeds on a chain and plainly. Neither has momentum at the server."""
     ours, plain = [], []
     for seed in range(seeds):
         task, settings = architecture.build_task(), build_settings(architecture, seed)
-        result = run(settings, task=task)
+        result = run(settings, task=task, server_optimizer="none")
         last = result.tests[max(result.tests)]
         ours.append(Evaluation(last.loss, last.accuracy, 0))
         plain.append(average_plainly(task, result.prepared.settings))
@@ -152,6 +152,7 @@ Look here to see whether a model like yours has been trained on a chain.
 Each model below is a tiny configuration of a public package. Three trainers train it on a chain that four validators
 certify, with {seeds} seeds. Beside it stands plain federated averaging: a script of ordinary torch with the same first
 model, shards and number of steps. The last column is the mean of the paired differences with its 95 % interval.
+These chains have no server optimiser, because plain averaging has none.
 
 `make zoo` also checks each of them: one, two and three workers make the same chain, the chain verifies from its
 genesis on, and the exported model loads strictly into the plain module and scores the same.

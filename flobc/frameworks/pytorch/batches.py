@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import inspect
 import itertools
-import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import partial
 from typing import Any, Protocol
 
 import numpy as np
@@ -21,8 +20,7 @@ from flobc.frameworks.pytorch.nested_labels import Labels, list_tensors, map_ten
 from flobc.task_api import dataset_items
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
-
-logger = logging.getLogger(__name__)
+from flobc.text.warning_once import warn_once
 
 Inputs = Any
 """The arguments of a module: one tensor, or a dictionary of them. A dataset may also give a tuple, or any object."""
@@ -127,7 +125,10 @@ class Batch:
         """Return the labels for the user's own code, which gets those of all nodes of a graph."""
         if self.mask is None:
             return unwrap_labels(self.labels)
-        _warn_of_masks()
+        warn_once(
+            "The task's own loop or loss gets the labels of all nodes of a graph; check that it applies train_mask, or "
+            "it trains on the test nodes."
+        )
         return self.split_item(self.inputs if self.collated is None else self.collated)[1].to(self.labels)
 
     def _call(self, module: nn.Module, feeds_labels: bool) -> Any:
@@ -137,14 +138,6 @@ class Batch:
         if type(self.inputs) not in (dict, list, tuple) or _takes_container(module, self.inputs):
             return module(self.inputs, **more)
         return module(**self.inputs, **more) if isinstance(self.inputs, dict) else module(*self.inputs, **more)
-
-
-@cache
-def _warn_of_masks() -> None:
-    logger.warning(
-        "The task's own loop or loss gets the labels of all nodes of a graph; check that it applies train_mask, or it "
-        "trains on the test nodes."
-    )
 
 
 def _move_outputs(outputs: Any, device: torch.device) -> Any:

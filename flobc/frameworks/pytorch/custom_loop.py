@@ -15,12 +15,13 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.batches import Batches, BatchSource
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.frameworks.pytorch.keras_models import KerasModule
-from flobc.frameworks.pytorch.library_loop import LibraryLoop, Progress, Round, warn_once
+from flobc.frameworks.pytorch.library_loop import LibraryLoop, Progress, Round
 from flobc.frameworks.pytorch.lightning_modules import LightningLoop, find_lightning
 from flobc.frameworks.pytorch.model_factory import ModelFactory, has_large_base
 from flobc.frameworks.pytorch.objectives import Objective
 from flobc.task_api.task import Examples, ModelInfo, Vector
 from flobc.task_api.train_settings import TrainSettings
+from flobc.text.warning_once import warn_once
 
 logger = logging.getLogger(__name__)
 

@@ -38,6 +38,8 @@ from flobc.task_api.dataset_seeds import SEED_SPACE, derive_public_seed
 from flobc.task_api.seed_calls import GENERATOR_LOCK
 
 AnyGenerator = torch.Generator | random.Random | np.random.RandomState | np.random.Generator
+EVALUATION_SEED = 0x5C02E
+"""Every evaluation draws the same random numbers, so that the losses of two models are comparable."""
 
 
 def single_threaded() -> None:

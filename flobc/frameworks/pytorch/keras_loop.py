@@ -199,7 +199,8 @@ class _RoundCallback(keras.callbacks.Callback):  # type: ignore[misc]
         self._checkpoint["trainable"] = [layer.trainable for layer in list_layers(self.model)]
         self._checkpoint["seeds"] = _read_values(list_seeds(self.model))
         self._checkpoint["callbacks"] = [
-            {name: value for name, value in vars(each).items() if _is_numeric(value)} for each in self._others
+            {name: value for name, value in vars(each).items() if name != "params" and _is_numeric(value)}
+            for each in self._others
         ]
 
 
@@ -213,4 +214,6 @@ def _read_values(variables: list[Any]) -> list[Tensor]:
 
 def _is_numeric(value: object) -> bool:
     """Return whether an attribute is state, like the ``best`` loss. Callbacks of Keras do not declare theirs."""
-    return all(map(_is_numeric, value)) if isinstance(value, list) else isinstance(value, Number | Tensor)
+    if isinstance(value, dict | list):
+        return all(map(_is_numeric, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, Number | Tensor)

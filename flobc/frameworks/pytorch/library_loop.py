@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import copy
 import io
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from functools import cache
 from typing import Any
 
 import torch
@@ -24,17 +22,21 @@ from flobc.frameworks.pytorch.batches import Batches, BatchSource
 from flobc.frameworks.pytorch.determinism import GeneratorStates
 from flobc.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.task_api.task import Examples, TrainSettings
-
-logger = logging.getLogger(__name__)
+from flobc.text.warning_once import warn_once
 
 
 @dataclass
 class Progress:
-    """What a trainer keeps between rounds. ``counters`` are the module's integer buffers with a single number."""
+    """What a trainer keeps between rounds.
+
+    ``counters`` are the module's integer buffers with a single number. ``outlines`` has a digest of each changed
+    attribute that cannot be kept in ``attributes``.
+    """
 
     checkpoint: dict[Any, Any] = field(default_factory=dict)
     counters: dict[str, Tensor] = field(default_factory=dict)
     attributes: dict[str, dict[str, Any]] = field(default_factory=dict)
+    outlines: dict[tuple[str, str], bytes] = field(default_factory=dict)
     generators: GeneratorStates | None = None
     has_ended: bool = False
 
@@ -146,9 +148,3 @@ def build_replacement_error(option: str) -> UsageError:
     return UsageError(
         f"{option} would replace the chain's model by a trainer's earlier weights at the end of a round; leave it out."
     )
-
-
-@cache
-def warn_once(sentence: str) -> None:
-    """Log a warning, unless this process has logged it before."""
-    logger.warning("%s", sentence)

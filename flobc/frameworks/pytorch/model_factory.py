@@ -10,6 +10,7 @@ recorded contents back into the same objects, so that all references stay valid.
 
 from __future__ import annotations
 
+import argparse
 import copy
 import gc
 import itertools
@@ -398,4 +399,5 @@ def _is_owned(value: object) -> bool:
     """Return whether this is a plain object of the model's own code, such as a configuration or a running average."""
     if isinstance(value, _OPAQUE) or not hasattr(value, "__dict__"):
         return False
-    return type(value).__module__.partition(".")[0] not in _FOREIGN
+    is_namespace = isinstance(value, types.SimpleNamespace | argparse.Namespace)
+    return is_namespace or type(value).__module__.partition(".")[0] not in _FOREIGN

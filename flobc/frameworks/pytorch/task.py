@@ -34,12 +34,12 @@ from flobc.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.frameworks.pytorch.custom_loop import BuildTrainer, CustomLoopMixin, TrainModel, lending, train_in_library
 from flobc.frameworks.pytorch.dataset_adapters import call_loader
 from flobc.frameworks.pytorch.dataset_batches import DatasetBatches, has_random_transforms, is_repeatable
-from flobc.frameworks.pytorch.determinism import GeneratorStates, own_randomness, seeding_dropout
+from flobc.frameworks.pytorch.determinism import EVALUATION_SEED, GeneratorStates, own_randomness, seeding_dropout
 from flobc.frameworks.pytorch.device import get_device
 from flobc.frameworks.pytorch.export import ExportMixin
 from flobc.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.frameworks.pytorch.huggingface_files import recording_tokenizers
-from flobc.frameworks.pytorch.library_loop import Progress, Round, decode_progress, encode_progress, warn_once
+from flobc.frameworks.pytorch.library_loop import Progress, Round, decode_progress, encode_progress
 from flobc.frameworks.pytorch.library_losses import build_objective, get_ignored, note_reduction
 from flobc.frameworks.pytorch.lightning_modules import apply_batch_hooks, has_batch_hooks
 from flobc.frameworks.pytorch.mask_pictures import build_mask_picture
@@ -86,6 +86,7 @@ from flobc.task_api.task import (
     Vector,
     describe_features,
 )
+from flobc.text.warning_once import warn_once
 
 if TYPE_CHECKING:
     from flobc.frameworks.pytorch.vmap_training import BatchedModel
@@ -94,8 +95,6 @@ logger = logging.getLogger(__name__)
 
 # Dropout masks and the order of batches come from different random sequences, on every device.
 _NOISE_STREAM = 0x5EED
-_EVALUATION_SEED = 0x5C02E
-"""Seed of the random numbers that a model draws during evaluation. It is constant, so that scores are comparable."""
 _NO_LOSS = 1e-6
 """Blocks state a smaller loss as 0."""
 # With more parameters, a step of eight models at once does not fit into the cache (`flobc docs own-model`).
@@ -588,7 +587,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         self, vector: Vector, examples: Examples, *, judged: bool, keep: Keep | None = None, in_order: bool = False
     ) -> Evaluation:
         with torch.no_grad(), self._explained(examples):
-            replica = self._replica(vector, examples, _EVALUATION_SEED)
+            replica = self._replica(vector, examples, EVALUATION_SEED)
             traits = self._find_traits(examples)
             replica.module.eval()
             parts = self._split(examples, replica, for_statistics=judged and normalise_by_examples(replica.module))
@@ -596,7 +595,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             arranged = parts if in_order else self._arrange(parts, len(examples) // self.default_settings.batch_size)
             if self.inferer is not None:
                 arranged = (replace(part, inferer=self.inferer) for part in arranged)
-            seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation)
+            seeded = replica.seeded(EVALUATION_SEED, traits.draws_evaluation)
             with seeded, replica.drawing():
                 means = compute_means(replica, self._objective, arranged, self.default_settings.batch_size, keep)
         if means is None:

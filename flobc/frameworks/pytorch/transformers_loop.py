@@ -17,13 +17,14 @@ from torch.utils.data import Dataset
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.frameworks.pytorch.kept_attributes import KeptAttributes, name_owners
-from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, warn_once
+from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error
 from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.placement import find_device, list_devices
 from flobc.privacy.default_generators import derive_child_seed, seed_generator
 from flobc.task_api.dataset_items import read_item
 from flobc.task_api.dataset_seeds import seed_own_generators
 from flobc.task_api.task import DatasetExamples, Examples, TrainSettings
+from flobc.text.warning_once import warn_once
 
 _RESUMED = ("optimizer.pt", "scheduler.pt", "scaler.pt", "trainer_state.json")
 _GENERATORS = "rng_state.pth"

@@ -13,7 +13,8 @@ import runpy
 import shutil
 import sys
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Literal
 
@@ -91,6 +92,16 @@ def _end_with_node(folder: Path) -> None:
     _end()
 
 
+@contextmanager
+def ending_on_error() -> Iterator[None]:
+    """Context manager: print an error and end this rank, so that the script cannot catch it or wait for its threads."""
+    try:
+        yield
+    except Exception:  # the script's own code runs here
+        sys.excepthook(*sys.exc_info())
+        _end()
+
+
 def _end() -> None:
     for child in psutil.Process().children(recursive=True):
         with suppress(psutil.Error):
@@ -110,11 +121,8 @@ def main() -> None:
     else:
         _seed_generators(SEED + 1)
         _seed_each_parameter()
-    try:
+    with ending_on_error():
         runpy.run_path(sys.argv[0], run_name="__main__")
-    except Exception:  # Python would wait for the script's threads, and the node with it
-        sys.excepthook(*sys.exc_info())
-        _end()
 
 
 if __name__ == "__main__":

@@ -15,8 +15,8 @@ import torch
 from torch import nn
 
 from flobc.errors import UsageError
-from flobc.frameworks.pytorch.determinism import own_randomness
-from flobc.frameworks.script.entry import is_launched, renew_generators
+from flobc.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
+from flobc.frameworks.script.entry import ending_on_error, is_launched, renew_generators
 from flobc.frameworks.script.export import Export
 from flobc.frameworks.script.messages import EXPORT, VECTOR, Description, Reply, Request, choose_pause_s, receive
 from flobc.frameworks.script.overwrites import unwrap_optimizer, validate_no_copy, validate_no_load, watch_loads
@@ -30,8 +30,6 @@ OWN_RANKS = (
 )
 _HEARTBEAT_S = 1.0
 """So often, the first rank tells the others that it still waits. A longer wait in a collective could time out."""
-_EVALUATION_SEED = 0x5C02E
-"""Every evaluation draws the same random numbers, so that the losses of two models are comparable."""
 _AFFIX = re.compile(r"^(eval|val|valid|validation|test)[_/]|[_/](val|valid|validation|epoch)$")
 _ACCURACY = re.compile(r"acc|((sparse_)?categorical_|binary_)accuracy")
 
@@ -58,7 +56,10 @@ class Loop:
 
 
 class Exchange:
-    """A loop calls ``begin`` before its first step, and ``count_step`` after each. Both may wait for the next round."""
+    """A loop calls ``begin`` before its first step, and ``count_step`` after each. Both may wait for the next round.
+
+    An error in them ends the script. A loop that skips failed batches would otherwise hide it, and never answer.
+    """
 
     def __init__(self, folder: Path, metric: ChainMetric | None) -> None:
         self._folder = folder
@@ -66,8 +67,9 @@ class Exchange:
         self._steps_left = 0
         self._has_trained = False
 
+    @ending_on_error()
     def begin(self, loop: Loop) -> None:
-        """Describe the model to the node, and return with the weights of the first round. **Raises** UsageError."""
+        """Describe the model to the node, and return with the weights of the first round."""
         if not is_launched():
             raise UsageError(OWN_RANKS)
         self._loop = loop
@@ -98,8 +100,9 @@ class Exchange:
             )
         )
 
+    @ending_on_error()
     def count_step(self) -> None:
-        """After a round's last step, hand out the weights, and return with the next ones. **Raises** UsageError."""
+        """After a round's last step, hand out the weights, and return with the next ones."""
         validate_no_load(unwrap(self._loop.module))
         self._steps_left -= 1
         if self._steps_left:
@@ -161,7 +164,7 @@ class Exchange:
     def _evaluating(self) -> Iterator[None]:
         """Context manager: leave no trace in the modes of layers or in the default generators."""
         modes = {layer: layer.training for layer in self._loop.module.modules()}
-        with own_randomness(_EVALUATION_SEED), torch.no_grad():
+        with own_randomness(EVALUATION_SEED), torch.no_grad():
             self._loop.module.eval()
             yield
         self._loop.module.train()

@@ -19,9 +19,10 @@ from flobc.frameworks.pytorch.huggingface_export import check_folder, digest_fil
 from flobc.frameworks.pytorch.huggingface_files import build_probe_inputs, has_adapter, is_of_transformers
 from flobc.frameworks.pytorch.keras_models import KerasModule
 from flobc.frameworks.pytorch.output_comparison import HALF_TOLERANCE, list_constants, observe
+from flobc.frameworks.pytorch.placement import is_distributed
 from flobc.frameworks.script.batches import move_batch
 from flobc.frameworks.script.messages import MODEL_FILE
-from flobc.frameworks.script.weights import Weights, is_sharded, unwrap
+from flobc.frameworks.script.weights import Weights, unwrap
 
 
 class Export:
@@ -32,7 +33,7 @@ class Export:
         self._weights = weights
         self._tokenizer = tokenizer
         self._evaluate = evaluate
-        self._is_sharded = any(map(is_sharded, module.parameters()))
+        self._is_sharded = any(map(is_distributed, module.parameters()))
 
     def digest_files(self) -> tuple[tuple[str, bytes], ...]:
         """Return ``ModelInfo.files``."""

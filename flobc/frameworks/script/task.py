@@ -1,8 +1,8 @@
 """The task ``script:FILE ARGUMENT...``. Each trainer and each validator has its own run of the script.
 
 **Theory of operation.** An example of this task stands for a node. The first call for a node starts its script, which
-then keeps running, so optimizer, schedule and the place in the data continue from round to round. If a script stops,
-it is started again and the call is repeated. If it stops again before it has answered, the call fails.
+then keeps running, so optimizer, schedule and the place in the data continue from round to round. If a script stops
+or hangs, it is started again and the call is repeated. If it stops again before it has answered, the call fails.
 """
 
 from __future__ import annotations
@@ -86,8 +86,7 @@ class ScriptTask:
         self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
         self._source = DataSource()
         self._count = 1
-        self._has_partitions = False
-        self._is_service = False
+        self._has_all_nodes = False
         self._nodes: dict[tuple[str, int], _Node] = {}
         self._own = ("validator", 0)
         self._description: Description | None = None
@@ -129,7 +128,6 @@ class ScriptTask:
         self.stop_processes()
         self._source = source
         self._count = partitions
-        self._has_partitions = True
         self._description = self._by_parameter = None
         numbers = range(partitions)
         train, validation = (Examples(np.array([(role, n) for n in numbers]), np.array(numbers)) for role in (0, 1))
@@ -139,11 +137,16 @@ class ScriptTask:
         """Let the script of this node describe the model too, so that the process starts no other."""
         self._own = (role, index % self._count)
         self._launcher = launcher
-        self._is_service = True
+
+    def assign_all_nodes(self) -> None:
+        """Let the chain begin with the script's own first weights, because no other site has to compute them."""
+        self._has_all_nodes = True
 
     def list_stopped(self) -> Sequence[str]:
-        """Return why scripts have stopped, as long as they have not answered again."""
-        return [node.problem for node in list(self._nodes.values()) if node.problem]
+        """Return why scripts have stopped, and which are overdue, as long as they have not answered again."""
+        nodes = list(self._nodes.values())
+        delays = [node.process.delay for node in nodes if node.process is not None]
+        return list(filter(None, [*(node.problem for node in nodes), *delays]))
 
     def stop_processes(self) -> None:
         """Stop all scripts."""
@@ -162,7 +165,7 @@ class ScriptTask:
 
         Unless this process has all nodes, sites with other data must be able to compute the same weights.
         """
-        if self._has_partitions and not self._is_service:
+        if self._has_all_nodes:
             return self._read_first().copy()
         return self._seed_by_parameter()[1].copy()
 
@@ -180,6 +183,10 @@ class ScriptTask:
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
         """Export a model with moved weights, and warn of random constants that no file holds. **Raises** UsageError."""
+        first = self._read_first()
+        noise = _MOVE * np.random.default_rng(0).random(len(first), np.float32)
+        with tempfile.TemporaryDirectory() as folder:
+            self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
         ours = self._describe().constants
         if names := [name for name in ours if self._seed_by_parameter()[0].constants.get(name) != ours[name]]:
             logger.warning(
@@ -187,10 +194,6 @@ class ScriptTask:
                 "random: %s. Keep them in the state dict with register_buffer.",
                 *(self.name, ", ".join(names[:4])),
             )
-        first = self._read_first()
-        noise = _MOVE * np.random.default_rng(0).random(len(first), np.float32)
-        with tempfile.TemporaryDirectory() as folder:
-            self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
 
     def get_chain_metric(self) -> ChainMetric | None:
         """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import nullcontext
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from torch.nn.parameter import is_lazy
 
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.model_factory import compute_digest, list_embeddings, view_as_floats
+from flobc.frameworks.pytorch.placement import get_local, is_distributed, list_sharded
 from flobc.frameworks.script.ranks import Ranks
 from flobc.protocol.genesis import TensorKind
 from flobc.task_api.task import ModelInfo, TensorInfo
@@ -37,32 +39,40 @@ def unwrap(module: nn.Module) -> nn.Module:
 
 
 def _is_wrapper(module: nn.Module) -> bool:
-    return isinstance(module, _REPLICATING) or type(module).__name__ == "OptimizedModule"
+    origin = type(module).__module__
+    # Finding the class imports the compiler, which takes a second.
+    may_be_compiled = origin.startswith("torch.") and not origin.startswith(("torch.nn.", "torch.distributed."))
+    return isinstance(module, _REPLICATING) or (may_be_compiled and isinstance(module, _find_compiled_class()))
 
 
-def is_sharded(tensor: Tensor) -> bool:
-    """Return whether each rank has only a part of the tensor."""
-    return isinstance(tensor, getattr(sys.modules.get("torch.distributed.tensor"), "DTensor", ()))
+@cache
+def _find_compiled_class() -> type:
+    """Return the class of the wrappers that ``torch.compile`` makes, which has no public name."""
+
+    class Unused(nn.Module):
+        """No model is of this class, which is the result if compiling is switched off."""
+
+    return type(torch.compile(Unused(), backend="eager"))
 
 
 def gather(tensor: Any) -> Tensor:
     """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
     part = tensor.detach()
     # An offloaded shard must first return to the device on which the ranks communicate.
-    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_sharded(part) else part
+    whole: Tensor = part.to(part.device_mesh.device_type).full_tensor() if is_distributed(part) else part
     return whole.cpu()
 
 
 def sample_values(tensor: Any) -> bytes:
     """Return some of this rank's values. Reading all of a large base would take longer than a round."""
-    flat = view_as_floats((tensor.to_local() if is_sharded(tensor) else tensor).detach()).reshape(-1)
+    flat = view_as_floats(get_local(tensor).detach()).reshape(-1)
     return flat[:: len(flat) // _SAMPLED + 1].cpu().double().numpy().tobytes()
 
 
 def _assign(tensor: Any, values: Tensor) -> None:
     if tensor.is_complex():
         values = torch.view_as_complex(values)
-    if is_sharded(tensor):
+    if is_distributed(tensor):
         distribute = sys.modules["torch.distributed.tensor"].distribute_tensor
         values = distribute(values, tensor.device_mesh, tensor.placements, src_data_rank=None)
     tensor.copy_(values)
@@ -115,9 +125,7 @@ class Weights:
 
     def reshard(self) -> None:
         """Drop the whole weights that FSDP2 keeps after a forward pass. It would use them instead of new ones."""
-        sharded = getattr(sys.modules.get("torch.distributed.fsdp"), "FSDPModule", ())
-        layers: list[Any] = [layer for layer in self._module.modules() if isinstance(layer, sharded)]
-        for layer in layers:
+        for layer in list_sharded(self._module):
             layer.reshard()
 
     def _list(self) -> dict[str, Tensor]:

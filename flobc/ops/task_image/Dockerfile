@@ -16,13 +16,15 @@ RUN pip install --disable-pip-version-check --no-cache-dir --no-warn-script-loca
     mkdir /opt/task-packages && \
     for folder in /build/prefix/lib/python*/site-packages; do \
       if [ -d "$folder" ]; then cp -a "$folder/." /opt/task-packages; fi; \
-    done
+    done && \
+    if [ -d /build/prefix/bin ]; then cp -a /build/prefix/bin /opt/task-packages; fi
 
 FROM ${TRAINER} AS packages
 COPY --from=installer /opt/task-packages /opt/task-packages
 COPY --from=validator /app/flobc_validator /app/flobc_validator
 # PYTHONSAFEPATH: a file of the task must not replace a library with the same name.
 ENV PYTHONPATH=/opt/task-packages:${PYTHONPATH} \
+    PATH=${PATH}:/opt/task-packages/bin \
     PYTHONSAFEPATH=1 \
     HF_HUB_CACHE=/weights/huggingface \
     HF_HUB_DISABLE_PROGRESS_BARS=1 \

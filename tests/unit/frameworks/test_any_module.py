@@ -15,9 +15,9 @@ from torch.nn.utils import parametrizations, prune
 from torch.utils.checkpoint import checkpoint
 
 from flobc.errors import DataError, UsageError
-from flobc.frameworks.pytorch.determinism import own_randomness, single_threaded
+from flobc.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness, single_threaded
 from flobc.frameworks.pytorch.model_factory import find_dtype
-from flobc.frameworks.pytorch.task import _EVALUATION_SEED, TorchTask
+from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.model_spec import build_layout, build_model_spec
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 
@@ -321,7 +321,7 @@ def test_a_certified_model_loads_into_the_plain_module(name):
         read_safetensors(task.encode_model(trained, build_model_spec(task.model_info(), 64)))
     )
     assert actual == ([], [])
-    with own_randomness(_EVALUATION_SEED), torch.no_grad():
+    with own_randomness(EVALUATION_SEED), torch.no_grad():
         outputs = plain.eval()(torch.from_numpy(examples.features).to(find_dtype(plain)))
     loss = functional.cross_entropy(outputs, torch.from_numpy(examples.labels))
     if name != "own_generators":

@@ -13,8 +13,8 @@ from torch.nn.functional import cross_entropy
 from torch.utils.checkpoint import checkpoint
 
 from flobc import DatasetExamples, Examples, FlobcError, PersonalizedTask, Splits, TorchTask, TrainSettings
-from flobc.frameworks.pytorch.library_loop import warn_once
 from flobc.privacy.secret_seed import SecretSeed
+from flobc.text.warning_once import warn_once
 
 ROWS = np.random.default_rng(0).standard_normal((8, 4), np.float32)
 TABLE = Examples(ROWS, (ROWS[:, 0] > 0).astype(int))
