@@ -32,6 +32,7 @@ SHARED = {"FLOBC_DATA_SETS", "FLOBC_DEVICE"}
 SET_BY_THE_CHART = {
     "task",
     "seed",
+    "secure_aggregation",
     "trainers",
     "validators",
     "admission",

@@ -43,6 +43,9 @@ chain:
   task: digits
   # The seed for the data shards and the first model.
   seed: 0
+  # Mask updates, so that only their sum can be read. Then no update is scored. It needs 3 to 64 trainers, and cannot
+  # change later.
+  secureAggregation: false
   # Additional options of `flobc ops genesis`, such as ["--sync", "ssp", "--codec", "sign"]. Most can change later,
   # but not the codec.
   options: []

@@ -7,7 +7,7 @@ seeds: 10
 simulation:
   run: {preset: default, trainers: 6, validators: 7, rounds: 3, encryption: false}
 quick:
-  run: {rounds: 1}
+  run: {rounds: 2}
 parts:
   - name: default
     title: With the default settings for training
@@ -64,6 +64,31 @@ parts:
         y: position
         panels: payloads
         only: {attack: "images, any layers"}
+  - name: masked
+    title: If each trainer takes a single step on eight examples, with secure aggregation
+    simulation:
+      run: {rounds: 2, secure_aggregation: true}  # the first round only records keys
+      training: {steps: 1, batch_size: 8, optimizer: sgd, learning_rate: 0.1}
+    axes:
+      - name: attack
+        points:
+          - {name: "images, linear layer", leakage: linear_layer, simulation: {run: {task: "digits:mlp"}}}
+          - {name: "images, any layers", leakage: gradient}
+          - {name: labels, leakage: labels}
+          - {name: membership, leakage: members}
+          - {name: sure membership, leakage: sure_members}
+          - {name: common classes, leakage: prevailing_classes, simulation: {data: {partition: "dirichlet:0.5"}}}
+      - name: position
+        points:
+          - {name: an outsider, position: outsider}
+          - {name: another trainer, position: trainer}
+          - {name: one validator, position: validator}
+          - {name: two validators, position: validators}
+          - {name: an auditor, position: auditor}
+          - {name: a quorum of validators, position: quorum}
+    measures: [found, guessed, advantage]
+    charts:
+      - {kind: heat_map, title: A single step with secure aggregation, measure: advantage, x: position, y: attack}
   - name: private
     title: If updates are differentially private with epsilon 8
     simulation:
@@ -121,6 +146,14 @@ paper:
     measure: found
     of: {attack: "images, any layers", payloads: open, position: an outsider}
     at_least: 50
+  - claim: With secure aggregation, a validator finds no more than another trainer.
+    source: ours
+    part: masked
+    measure: advantage
+    of: {position: one validator}
+    less: {position: another trainer}
+    over: attack
+    at_most: 0
 notes:
   - >
     The attacks are published ones, not the strongest possible. That an attack finds nothing does not prove that there is

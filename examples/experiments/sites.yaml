@@ -107,7 +107,44 @@ parts:
           - {name: alone, centralised: per_site}
     measures: *measures
     charts: *charts
+  - name: masked
+    title: With secure aggregation, beside the same chain with readable updates that nobody scores
+    axes:
+      - name: situation
+        points:
+          - {name: table-3-sites, simulation: {run: {task: "digits:sites=3"}}}
+          - {name: table-4-sites, simulation: {run: {task: "digits:sites=4"}}}
+          - {name: table-5-sites, simulation: {run: {task: "digits:sites=5"}}}
+          - {name: table-8-sites, simulation: {run: {task: "digits:sites=8"}}}
+          - {name: table-one-large, simulation: {run: {task: "digits:size_skew=3"}}}
+          - {name: table-own-classes, simulation: {run: {task: "digits:differ=classes"}}}
+          - {name: table-other-inputs, simulation: {run: {task: "digits:differ=inputs"}}}
+          - {name: table-rare-outcome, simulation: {run: {task: "digits:differ=outcome"}}}
+          - {name: table-trained-model, simulation: {run: {task: "digits:differ=classes,trained=true"}}}
+          - {name: images-3-sites, simulation: {run: {task: "fashion-mnist:sites=3"}}}
+          - {name: images-4-sites, simulation: {run: {task: "fashion-mnist:sites=4"}}}
+          - {name: images-5-sites, simulation: {run: {task: "fashion-mnist:sites=5"}}}
+          - {name: images-8-sites, simulation: {run: {task: "fashion-mnist:sites=8"}}}
+          - {name: images-one-large, simulation: {run: {task: "fashion-mnist:size_skew=3"}}}
+          - {name: images-own-classes, simulation: {run: {task: "fashion-mnist:differ=classes"}}}
+          - {name: images-other-inputs, simulation: {run: {task: "fashion-mnist:differ=inputs"}}}
+          - {name: images-rare-outcome, simulation: {run: {task: "fashion-mnist:differ=outcome"}}}
+          - {name: images-trained-model, simulation: {run: {task: "fashion-mnist:differ=classes,trained=true"}}}
+      - name: training
+        points:
+          - {name: masked, simulation: {run: {secure_aggregation: true}}}
+          - {name: unscored, simulation: {run: {scoring: none}}}
+    measures: *measures
+    charts: *charts
 paper:
+  - claim: Secure aggregation costs at most half a point.
+    source: ours
+    part: masked
+    measure: final_accuracy
+    of: {training: masked}
+    less: {training: unscored}
+    over: situation
+    at_least: -0.5
   - claim: With a table, the defaults are at most 2 points below pooled training.
     source: ours
     part: table

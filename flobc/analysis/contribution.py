@@ -95,6 +95,8 @@ class Statement:
 def find_obstacle(params: ChainParams) -> str | None:
     """Return why a chain with these params has no contribution statement, or None if it has one."""
     mode = params.scoring.mode
+    if params.secure_aggregation:
+        return "This chain has no contribution statement, because secure aggregation hides what each update did."
     if mode == "joint":
         return None
     return (
@@ -107,7 +109,7 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     """Return the trainer and the account of each decision of a certified block."""
     decisions = block.body.decisions
     values = np.zeros((len(block.header.validators), len(decisions)))
-    if block.body.passes and block.header.model_step is not None:
+    if block.body.passes and block.body.scored and block.header.model_step is not None:
         values[:, block.body.scored] = _estimate_values(block)
     return [
         (item.trainer, Account(values[:, index], 1, int(item.share > 0), block.header.configured_at))

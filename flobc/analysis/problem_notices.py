@@ -105,6 +105,7 @@ _ADVICE = {
     "claim": "Check the size of {} and agree on it, because such a large claim counts only in part.",
     "trust": "Check the data of {}, whose updates get little weight.",
     "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
+    "masked_steps": "Check the data and the code at every site, because the chain refuses most sums of masked updates.",
     "misfit": "Check the codes, units and labels of {}, whose data the model does not fit.",
     "misfit_and_lost_share": "Check the codes, units and labels of {}, whose data gets a poor fit and little weight.",
     "long_first_update": "Check the units of {}, whose first update was far longer than the others.",
@@ -125,6 +126,7 @@ class BlockSymptoms:
     with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
     block. ``has_backstop``: whether the step was shortened although the model has learnt little. ``large_claims``:
     the claimed numbers of examples that are far above what counts. ``losses``: those of the parent's model.
+    ``is_sum_refused``: whether a sum of masked updates gave no step; None if the block has no such sum.
     """
 
     height: int
@@ -136,6 +138,7 @@ class BlockSymptoms:
     opposed: tuple[bytes, ...]
     large_claims: Mapping[bytes, int] = field(default_factory=dict)
     losses: Losses | None = None
+    is_sum_refused: bool | None = None
 
 
 @dataclass(frozen=True)
@@ -212,8 +215,11 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         for item, size, counted in _list_sizes(params.weights, block)
         if params.weights.weight_by == "examples" and size > _LARGE_CLAIM * counted
     }
+    has_sum = body.unmasking is not None or any(item.reason is Reason.NOT_UNMASKED for item in body.decisions)
+    is_sum_refused = not shares if has_sum else None
+    losses = read_losses(block)
     return BlockSymptoms(
-        block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, read_losses(block)
+        block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, is_sum_refused
     )
 
 
@@ -229,16 +235,18 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     mappings = (signs.left_out, signs.small, signs.large_claims)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, values, keys, signs.losses])
+    flags = [signs.is_scored, signs.has_backstop, signs.is_sum_refused]
+    return json.dumps([signs.height, *flags, values, keys, signs.losses])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, values, keys, losses = json.loads(text)
+    height, is_scored, has_backstop, is_sum_refused, values, keys, losses = json.loads(text)
     left_out, small, large_claims = ({bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values)
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
+    losses = losses and Losses(*losses)
     return BlockSymptoms(
-        height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses and Losses(*losses)
+        height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, is_sum_refused
     )
 
 
@@ -302,7 +310,7 @@ def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> li
     }
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
-    return _find_backstop(recent) + of_sites + others + _find_large_claims(recent)
+    return (_find_refused_sums(recent) or _find_backstop(recent)) + of_sites + others + _find_large_claims(recent)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -319,6 +327,19 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
                 sentences += " With two sites, the mistake can also be at the other one, so check both."
             notices.append(Notice("site_data", row.finding, (bytes.fromhex(row.trainer),), sentences))
     return notices
+
+
+def _find_refused_sums(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    """Unlike a short step, this needs a notice however much the model has learnt, because nothing else will end it."""
+    refusals = [signs.is_sum_refused for signs in recent if signs.is_sum_refused is not None]
+    if not is_repeated(sum(refusals), len(refusals)):
+        return []
+    sentences = (
+        f"The model took no step in {sum(refusals)} of the last {len(refusals)} rounds, because the sum of the masked "
+        "updates raised the loss or could not be unmasked. Unless the model has stopped improving, a trainer sends "
+        "garbage or --learning-rate is too high. With secure aggregation, the chain cannot tell which trainer it is."
+    )
+    return [Notice("backstop", "masked_steps", (), sentences)]
 
 
 def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:

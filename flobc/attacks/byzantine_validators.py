@@ -83,6 +83,10 @@ class DelegatingScorer:
         """Return the true measurement."""
         return self.scorer.assess(duty)
 
+    def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
+        """Return the true boxes."""
+        return self.scorer.read_boxes(headers)
+
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate the round honestly."""
         return self.scorer.aggregate(closed, parent)

@@ -93,7 +93,9 @@ class ModelReplay:
             if payload is None:
                 return f"the payload of update {item.update.hex()[:12]} is not stored"
             payloads[item.update] = payload
-        sources = Sources(lambda update, _: self._engine.read(payloads[update]), self.vectors.__getitem__)
+        sources = Sources(
+            lambda update, _: self._engine.read(payloads[update]), self.vectors.__getitem__, block.body.unmasking
+        )
         try:
             aggregated = self._engine.aggregate(self._params, inputs, self.vectors[parent.model], state, sources)
         except NotFoundError as error:

@@ -28,6 +28,7 @@ _REASONS = {
     Reason.LOW_TRUST: "rejected for low trust",
     Reason.BACKSTOP: "left out by the backstop",
     Reason.TOO_FEW: "left out, because too few updates were usable",
+    Reason.NOT_UNMASKED: "left out, because the round's sum could not be unmasked",
 }
 _TREATMENTS = {
     Treatment.UNUSED: "has no weight",

@@ -25,6 +25,7 @@ from flobc.chain.block_checks import damage_breaks, require_body, require_model_
 from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
+from flobc.chain.update_readers import describe_readers
 from flobc.errors import DataError, IncompleteError, VerificationError
 from flobc.node.round_results import find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -60,6 +61,7 @@ class VerifyReport:
         log_lost: Heights of blocks whose records were lost with an earlier log (CHAIN-21).
         reconfigurations: Heights of the blocks that changed validators, trainers or params.
         has_log: False if blocks came from ledgers or their export, which store no log.
+        readers: Who could read the updates, in words.
     """
 
     chain: bytes
@@ -77,6 +79,7 @@ class VerifyReport:
     log_lost: tuple[int, ...] = ()
     reconfigurations: tuple[int, ...] = ()
     has_log: bool = True
+    readers: str = ""
 
     @property
     def complete(self) -> bool:
@@ -280,6 +283,7 @@ class Verification:
             has_log=self._reader.has_log,
             log_lost=tuple(self._log_lost),
             reconfigurations=tuple(item.header.height for item in self._light.reconfigurations),
+            readers=describe_readers(self._reader.genesis, self._light.reconfigurations),
         )
 
     def _compute_epsilon(self) -> float | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from flobc.chain.update_readers import describe_readers
 from flobc.cli.model_report import describe_study, show_study
 from flobc.site.study_export import ExportReport
 from flobc.site.study_results import Delivery, describe_absence
@@ -41,6 +42,7 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
             proof = best if delivery.has_chain else "the folder has no chain of it"
             yield "model", f"{delivery.model.hex()[:12]}; {proof}"
         if outcome.study.proposed.proposal.rounds:
+            yield "updates", describe_readers(outcome.study.genesis)
             yield "recomputed, as reported", describe_recomputed(outcome)
         yield "reports signed by", ", ".join(sorted(outcome.reports)) or "nobody"
         yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())

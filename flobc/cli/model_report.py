@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
+from flobc.chain.update_readers import describe_readers
 from flobc.chain.verification import describe_span
 from flobc.cli.output import print_table
 from flobc.protocol.genesis import get_chain_id
@@ -42,6 +43,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
             for key, rounds in sorted(history.trained.items())
         ],
         "site_table": describe_site_table(report.site_table),
+        "readers": describe_readers(report.genesis, report.reconfigurations),
         "epsilon": history.epsilon,
         "uncertified_files": list(report.uncertified),
     }
@@ -60,6 +62,7 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     if report.reconfigurations:
         heights = _join([str(item.header.height) for item in report.reconfigurations])
         yield "reconfigured", f"validators changed members or settings in block {heights}"
+    yield "updates", describe_readers(report.genesis, report.reconfigurations)
     yield "privacy", _show_privacy(report)
     yield "not proved", "which code, data and noise each trainer really used"
     if report.uncertified:

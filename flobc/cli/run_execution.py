@@ -229,7 +229,7 @@ def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
 def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:
     """Return who can read the updates, and whether noise hides single examples in them."""
     readers = "updates are public"
-    if settings.params.payloads == "encrypted":
+    if settings.params.payloads == "encrypted" or settings.params.secure_aggregation:
         readers = "keys follow from the seed, so anyone with the files can read updates"
     if "epsilon" not in summary:
         return f"{readers}; no differential privacy"

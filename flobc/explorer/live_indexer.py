@@ -22,6 +22,7 @@ from flobc.protocol.blocks import (
     compute_evidence_root,
     compute_header_digest,
     compute_passes_root,
+    compute_unmasking_digest,
 )
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.roles.light_client import LightClient
@@ -49,8 +50,9 @@ def find_defect(
         compute_decisions_root(body.decisions),
         compute_evidence_root(body.evidence),
         compute_passes_root(body.passes),
+        compute_unmasking_digest(body),
     )
-    if roots != (header.decisions_root, header.evidence_root, header.passes_root):
+    if roots != (header.decisions_root, header.evidence_root, header.passes_root, header.unmasking):
         return "CHAIN-7: its body does not match the digests in its header"
     return None
 

@@ -16,6 +16,7 @@ from flobc.chain.offchain_metadata import Annotations, SiteNodes, StudySummary
 from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_figures
+from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import FlobcError
@@ -181,9 +182,11 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
 
 def _describe_privacy(reader: ChainReader) -> str:
     spent = read_spending(reader)
+    readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
+    opening = f"## Privacy\n\nThe updates were {readers}."
     if not spent:
-        return "## Privacy\n\nThe chain has no differential privacy, so the model may reveal training examples."
+        return f"{opening} The chain has no differential privacy, so the model may reveal training examples."
     return (
-        f"## Privacy\n\nUp to block {reader.height}, each trainer spent at most epsilon {max(spent.values()):.4g} at "
+        f"{opening} Up to block {reader.height}, each trainer spent at most epsilon {max(spent.values()):.4g} at "
         f"delta {reader.genesis.params.privacy.delta / PICO:g} for each of its training examples."
     )

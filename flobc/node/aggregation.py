@@ -20,6 +20,7 @@ from typing import NamedTuple
 import numpy as np
 
 from flobc.errors import LocalProtocolError, PayloadFault
+from flobc.node.masked_updates import apply_masked_sum, build_masked_coding, validate_lengths
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.round_results import (
     WeightedUpdate,
@@ -29,11 +30,13 @@ from flobc.numerics.aggregation.rules import RuleResult, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
 from flobc.numerics.codecs.quantization import compute_norm
 from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries
+from flobc.numerics.masked_vectors import MaskedCoding
 from flobc.numerics.numba_support import Float32s, Float64s, checked
 from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
-from flobc.numerics.shares import RuleSpec
+from flobc.numerics.shares import RuleSpec, mix_by_norms
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.masking import Unmasking
 from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
 from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
@@ -82,11 +85,12 @@ class Sources(NamedTuple):
     """Where aggregation gets its large inputs, each only when it is needed.
 
     ``read`` returns the readable chunks of an update, given its id and header. ``load`` returns a moment or a residual
-    (float32[D]), given its digest.
+    (float32[D]), given its digest. ``unmasking`` is the round's, if its updates are masked.
     """
 
     read: ReadUpdate
     load: Callable[[bytes], Vector]
+    unmasking: Unmasking | None = None
 
 
 def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
@@ -135,6 +139,7 @@ class UpdateEngine:
         self.steps = build_step_coding(genesis)
         self.layout = self.steps.layout
         self._coding = (self.layout, self.steps.codec, genesis.model.chunk_size)
+        self._masked = build_masked_coding(genesis) if genesis.params.secure_aggregation else None
 
     def read(self, payload: Payload, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the chunks of a payload as its trainer encoded them; see ``PayloadReader.read``."""
@@ -148,6 +153,9 @@ class UpdateEngine:
         **Shapes**: ``base`` and candidate (D,).
         """
         try:
+            if self._masked is not None:
+                validate_lengths(self._masked, read())
+                return CheckedPayload(None, Fault.NONE)
             if base is None:
                 result = CheckedPayload(None, Fault.NONE)
                 norm = compute_norm(decode_chunks(read(), *self._coding, NO_SUM))
@@ -204,7 +212,10 @@ class UpdateEngine:
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
         rule = build_rule(params.aggregation, len(inputs))
-        plain = self._apply_rule(rule, inputs, parent, sources.read)
+        if self._masked is None:
+            plain = self._apply_rule(rule, inputs, parent, sources.read)
+        else:
+            plain = _add_masked(self._masked, rule, inputs, parent, sources)
         target = plain.model
         # No variable holds an old moment or residual, so that each is freed before the next one is loaded.
         moments = Moments()
@@ -256,6 +267,22 @@ class UpdateEngine:
     def compute_digest(self, model: Vector) -> bytes:
         """Return the digest that a block header contains for ``model``."""
         return compute_model_digest(model, self.genesis.model.chunk_size)
+
+
+def _add_masked(
+    coding: MaskedCoding, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, sources: Sources
+) -> RuleResult:
+    """Return what the weighted mean makes from masked updates, whose trainers have applied the weights (MASK-13)."""
+    unmasking = sources.unmasking
+    if unmasking is None or not unmasking.divisor or len(unmasking.exponents) != len(coding.ends):
+        raise LocalProtocolError("MASK-11", "the seeds and ranges that open the sum", "none that fit the model")
+    _, _, weights, discounts, clips = zip(*inputs, strict=True)
+    payloads = [sources.read(item.update, item.header) for item in inputs]
+    try:
+        model = apply_masked_sum(coding, parent, payloads, unmasking, clips[0])
+    except PayloadFault as fault:
+        raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
+    return RuleResult(model, mix_by_norms(rule, weights, discounts, [0] * len(inputs), clips).get_shares())
 
 
 def _load_moments(state: OptimizerState, sources: Sources) -> Moments:

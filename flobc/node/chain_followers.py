@@ -10,11 +10,12 @@ record to the state and notify listeners.
 from __future__ import annotations
 
 import logging
+import os
 import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from flobc.errors import FlobcError, TransientError
@@ -54,11 +55,15 @@ class Follower:
 
 @dataclass(frozen=True)
 class Environment:
-    """What a node gets from its driver: a copy of the chain's state, a clock, and the virtual durations of its work."""
+    """What a node gets from its driver: a copy of the chain's state, a clock, and the virtual durations of its work.
+
+    The node's masking key follows from ``entropy`` (MASK-2). Only simulations choose it, so that they can be repeated.
+    """
 
     follower: Follower
     clock: Scheduler
     durations: Durations
+    entropy: bytes = field(default_factory=lambda: os.urandom(32), repr=False)
 
 
 class LogFollower(Follower):

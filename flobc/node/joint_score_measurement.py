@@ -24,9 +24,9 @@ import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
+from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.mapped_vectors import release
-from flobc.node.round_results import get_inputs
 from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.genesis import SCORE_ONE
@@ -190,12 +190,22 @@ def assess(
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
     restart = scoring.current.backstop is not Backstop.NONE
-    built = engine.build_round(scoring.params, get_inputs(scoring.body), duty.parent, restart=restart)
+    built = engine.build_round(scoring.params, scoring.body, duty.parent, restart=restart)
     parent_loss = evaluate(duty.parent.model, parent)[0].loss
     # Not last, because a Flower server may store the last model that it evaluates.
     constant_loss = references.get_constant_loss(parent, parent_loss)
     evaluation, metric = evaluate(built.result.model, built.model)
+    scores, novelties = _score_updates(engine, duty, references, built) if scoring.body.scored else ((), ())
+    losses = (encode_loss(parent_loss), encode_loss(evaluation.loss))
+    return Measurement(*losses, scores, novelties, encode_loss(constant_loss), encode_metric(metric))
 
+
+def _score_updates(
+    engine: LearningEngine, duty: Assess, references: References, built: Aggregated
+) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the scores and the novelties of a pass whose model is ``built``."""
+    scoring = duty.scoring
+    parent = engine.get_model(duty.parent.model)
     # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
     # they can reverse the first step of a network, and training then continues in their direction.
     before = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
@@ -212,14 +222,7 @@ def assess(
         if last_step is not None:
             alignment = np.dot(reference, last_step) / (np.linalg.norm(reference) * np.linalg.norm(last_step))
             novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
-    return Measurement(
-        encode_loss(parent_loss),
-        encode_loss(evaluation.loss),
-        tuple(map(_encode, scores)),
-        tuple(map(_encode, novelties)),
-        encode_loss(constant_loss),
-        encode_metric(metric),
-    )
+    return tuple(map(_encode, scores)), tuple(map(_encode, novelties))
 
 
 def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:

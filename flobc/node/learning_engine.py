@@ -26,12 +26,12 @@ from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEn
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
-from flobc.node.round_results import WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
+from flobc.node.round_results import build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.numerics.flat_vectors import NORM_BITS, Entries
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import spread
 from flobc.ports.stores import ModelStore, Payload, StepStore
-from flobc.protocol.blocks import Header, compute_header_digest
+from flobc.protocol.blocks import Body, Header, compute_header_digest
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
@@ -293,6 +293,10 @@ class LearningEngine:
         lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
 
+    def read_boxes(self, header: UpdateHeader) -> bytes:
+        """Return the chunk of a masked update that has the validators' boxes (MASK-7). **Raises** NotFoundError."""
+        return bytes(self._read_update(header.update_id, header)[0])
+
     def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the readable chunks of an update. **Raises** PayloadFault, NotFoundError.
 
@@ -317,14 +321,13 @@ class LearningEngine:
         return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        inputs = get_inputs(closed.body)
         restart = closed.template.restart
         self._last_step.drop(lambda _: True)
         self._entries.drop(lambda _: True)
-        if not inputs:
+        if not get_inputs(closed.body):
             self._built.drop(lambda _: True)
             return build_unchanged_result(parent, restart=restart)
-        aggregated = self.build_round(closed.params, inputs, parent, restart=restart)
+        aggregated = self.build_round(closed.params, closed.body, parent, restart=restart)
         self._built.drop(lambda _: True)
         result = aggregated.result
         if self._steps is not None and result.model_step is not None:
@@ -338,16 +341,15 @@ class LearningEngine:
             self._optimizer_state.put(digest, aggregated.vectors[digest])
         return result
 
-    def build_round(
-        self, params: ChainParams, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool
-    ) -> Aggregated:
-        """Return the model that these updates make from the block ``parent``, and store nothing.
+    def build_round(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> Aggregated:
+        """Return the model that a round's updates make from the block ``parent``, and store nothing.
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
 
         **Raises** NotFoundError if a payload, the model or a moment is not stored, and LocalProtocolError if a payload
         is faulty.
         """
+        inputs = get_inputs(body)
         described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
         key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()
 
@@ -357,7 +359,7 @@ class LearningEngine:
             if not inputs:
                 return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
             state = get_optimizer_state(params, parent, restart=restart)
-            sources = Sources(self._read_update, self._load_optimizer_vector)
+            sources = Sources(self._read_update, self._load_optimizer_vector, body.unmasking)
             with spread():
                 built = self._updates.aggregate(params, inputs, model, state, sources)
             waiting = {name: self.hold(each) for name, each in built.vectors.items() if name != built.result.model}

@@ -34,7 +34,8 @@ from flobc.task_api.unread_settings import requiring_reads
 class UpdateCoding:
     """How the genesis of a chain says that updates are computed and encoded.
 
-    ``is_open``: whether the chunks are published as they are. If not, they are encrypted first, and hashed only then.
+    ``is_open``: whether the chunks are published as they are. If not, they are encrypted or masked first, and hashed
+    only then.
     ``mechanism``: how updates hide single examples, or None if they do not (PRIV-12).
     """
 
@@ -44,7 +45,7 @@ class UpdateCoding:
         self.layout = steps.layout
         self.codec = steps.codec
         self.chunk_size = genesis.model.chunk_size
-        self.is_open = genesis.params.payloads == "open"
+        self.is_open = genesis.params.payloads == "open" and not genesis.params.secure_aggregation
         self.mechanism = find_mechanism(genesis)
 
 

@@ -14,6 +14,8 @@ or absent although it can train, it asks to return (SYNC-26).
 
 If the codec has error feedback, each update leaves a residual, which is stored under the update's id before the update
 is sent. The next update includes it, unless the chain rejected the first one (AGG-15).
+
+With secure aggregation, the trainer first announces a masking key, and trains once a block has it (MASK-2).
 """
 
 from __future__ import annotations
@@ -22,17 +24,18 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
-from flobc.errors import DataError
+from flobc.errors import DataError, LocalProtocolError
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training, load_nothing
+from flobc.node.masked_updates import MaskedUpdate, build_masked_coding, derive_masking_key, mask_update
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
-from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update
 from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
@@ -41,8 +44,9 @@ from flobc.protocol.consensus.presence import may_return
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
+from flobc.protocol.masking import Cohort, Party
 from flobc.protocol.merkle import chunk_digest, merkle_root
-from flobc.protocol.messages import Join, Presence, Status, UpdateHeader, encode_record, sign
+from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
 from flobc.task_api.task import Examples, Vector
@@ -132,12 +136,14 @@ WrapTrainer = Callable[[TrainerSpec, TrainerContext], TrainerSpec]
 class LocalResult:
     """The result of a local training: the payload, and the vector and state with which the next training starts.
 
-    ``payload`` is None if the training diverged or its base model is no longer stored.
+    ``payload`` is None if the training diverged or its base model is no longer stored. ``clipped`` counts the values
+    that were too large for secure aggregation.
     """
 
     payload: Payload | None
     vector: Vector | None
     state: bytes = b""
+    clipped: int = 0
 
 
 _NOTHING = LocalResult(None, None)
@@ -159,6 +165,8 @@ class TrainerNode:
     - ``joint``: adds a training to a batch with trainings of other trainers. By default, each training is a separate
       job.
     - ``starting``: returns a context manager that is entered around the start of each training, for tracing.
+
+    ``on_clipped`` is called with the number of values that secure aggregation clipped in an update, unless it is 0.
     """
 
     def __init__(
@@ -178,6 +186,12 @@ class TrainerNode:
         self._joint = joint
         self._starting = starting
         self._role = rules.TrainerRole(member.identity.public_key, member.join)
+        self._masking: Identity | None = None
+        if self._state.params.secure_aggregation:
+            self._masking = derive_masking_key(member.identity, environment.entropy)
+            examples = member.maker.count_examples(len(member.shard))
+            self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
+        self.on_clipped: Callable[[int], None] = lambda _: None
         self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
         self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
@@ -233,8 +247,10 @@ class TrainerNode:
         if all(self._member.maker.wants(duty) for duty in duties if isinstance(duty, Train)):
             self._correct_status()
         for duty in duties:
-            if isinstance(duty, Publish) and isinstance(duty.message, Join):
-                return self._environment.follower.publish(encode_record(sign(duty.message, self._member.identity)))
+            if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
+                record = encode_record(sign(duty.message, self._member.identity))
+                if self._environment.follower.publish(record):
+                    return True
             if isinstance(duty, Train) and self._is_free(duty):
                 self._start(duty)
         return False
@@ -374,8 +390,11 @@ class TrainerNode:
         made = member.maker.make(duty, training, base, trained)
         if made is None:
             return _NOTHING
+        masked = None if state.core.cohort is None else self._mask(made, state, state.core.cohort)
+        if masked is not None:
+            made = EncodedUpdate(masked.chunks, 0, None)
         chunks: Sequence[bytes] = made.chunks
-        if not learning.engine.coding.is_open:
+        if masked is None and not learning.engine.coding.is_open:
             context = build_context(state.chain, member.identity.public_key, duty.base_height, duty.k)
             chunks = encrypt_chunks(chunks, member.identity, context, get_recipients(state, duty.base_height))
         digests = made.digests or tuple(for_each(chunks, chunk_digest))
@@ -391,6 +410,7 @@ class TrainerNode:
             num_chunks=len(chunks),
             size_bytes=sum(map(len, chunks)),
             updates=duty.updates,
+            masking=None if masked is None else masked.fields,
         )
         payload = Payload(sign(header, member.identity), chunks, digests)
         self._store_residual(payload.header, made.residual)
@@ -398,7 +418,17 @@ class TrainerNode:
         if learning.on_signed is not None:
             payload = learning.on_signed(payload, made)
         vector = trained.vector if training.continues else None
-        return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state)
+        clipped = 0 if masked is None else masked.clipped
+        return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state, clipped)
+
+    def _mask(self, made: EncodedUpdate, state: ChainState, cohort: Cohort) -> MaskedUpdate:
+        """Mask an update from the head of ``state``. This runs on a worker thread."""
+        if self._masking is None:
+            raise LocalProtocolError("MASK-5", "a trainer with a masking key", "one without")
+        coding = self._learning.engine.coding
+        update = decode_update(made.chunks, coding.layout, coding.codec, coding.chunk_size).update
+        party = Party(self._member.identity.public_key, self._masking, state.head_digest, cohort)
+        return mask_update(build_masked_coding(state.genesis), update, party, state.quorum)
 
     def _on_trained(self, duty: Train, result: LocalResult) -> None:
         if duty is not self._current:
@@ -411,6 +441,16 @@ class TrainerNode:
             self._learning.states.write(self._member.index, duty.base_height + 1, duty.k, result.state)
         self._local = None if result.vector is None else (duty.base_height, result.vector)
         self._remember(result.payload.header)
+        if result.clipped:
+            self.on_clipped(result.clipped)
+            logger.warning(
+                "Secure aggregation clipped %d of the %d values in trainer %d's update for round %d; its ranges follow "
+                "the updates from the next step on.",
+                result.clipped,
+                self._state.genesis.model.size,
+                self._member.index,
+                duty.base_height + 1,
+            )
         self._held.append(result.payload)
         self._publish_held()
 

@@ -25,20 +25,24 @@ from typing import TypeVar
 
 from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
 from flobc.node.chain_followers import Environment, LogFollower
+from flobc.node.masked_updates import derive_masking_key
 from flobc.node.payload_encryption import ReadingStores
 from flobc.node.validator_jobs import Scorer
 from flobc.ports.stores import SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.identity import Identity
+from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import (
+    Announcement,
+    Endorsement,
+    MaskingKey,
     Measurement,
-    Presence,
     ReadingKey,
     Record,
     RoundResult,
     Seal,
+    SeedShares,
     Signed,
     UpdateHeader,
     Vote,
@@ -54,10 +58,12 @@ from flobc.protocol.roles.duty_types import (
     Duty,
     EvaluateBase,
     ForgetUpdates,
+    OpenBoxes,
     Publish,
     RunTimer,
     ScoreUpdate,
 )
+from flobc.protocol.roles.masking_duties import MaskingRole, build_seed_shares, on_announced, on_endorsed
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
 
 ASSESSMENT_EVALUATIONS = 4
@@ -95,6 +101,8 @@ class ValidatorNode:
         self._key = identity.public_key
         state = self._follower.state
         self._role = rules.build_role(state.genesis, self._key, seals.load(self._key))
+        self._masking = derive_masking_key(identity, environment.entropy)
+        self._set_masking(MaskingRole(self._masking.public_key))
         self._reading = reading
         self._oldest_key = 0
         if reading is not None:
@@ -118,9 +126,16 @@ class ValidatorNode:
         """Register updates whose payloads are complete."""
         self._role = rules.on_payloads_complete(self._role, self._state, headers)
 
-    def on_presence(self, record: Presence) -> None:
-        """Register that a trainer leaves or returns. The validator writes the record to the log when it applies."""
-        self._role = rules.on_presence(self._role, self._state, record)
+    def on_announcement(self, record: Announcement) -> None:
+        """Register that a trainer leaves, returns or has a new masking key. It enters the log when it applies."""
+        if isinstance(record, MaskingKey):
+            self._set_masking(on_announced(self._role.masking, self._state, record))
+        else:
+            self._role = rules.on_presence(self._role, self._state, record)
+
+    def _set_masking(self, masking: MaskingRole) -> None:
+        if masking is not self._role.masking:
+            self._role = replace(self._role, masking=masking)
 
     def on_refused(self, record: bytes) -> None:
         """Examine a record that the chain rejected. The record may be evidence against its sender."""
@@ -172,6 +187,8 @@ class ValidatorNode:
                 durations.score_ms * ASSESSMENT_EVALUATIONS,
                 lambda measurement: self._on_measurement(scoring.height, scoring.number, measurement),
             )
+        elif isinstance(duty, OpenBoxes):
+            self._start([("open", duty.masked.digest)], lambda: self._open_boxes(duty), 1, self._on_shares)
         elif isinstance(duty, Aggregate):
             height = duty.closed.height
             parent = self._state.head.header
@@ -269,6 +286,17 @@ class ValidatorNode:
     def _on_measurement(self, height: int, number: int, measurement: Measurement) -> None:
         self._role = rules.on_assessed(self._role, height, number, measurement)
 
+    def _open_boxes(self, duty: OpenBoxes) -> SeedShares:
+        headers = tuple(duty.masked.headers.values())
+        shares = build_seed_shares(duty, self._key, self._masking, self._scorer.read_boxes(headers))
+        for header, item in zip(headers, shares.items, strict=True):
+            if not item:
+                logger.warning("Trainer %s gave this validator false shares of its masks.", short_id(header.trainer))
+        return shares
+
+    def _on_shares(self, shares: SeedShares) -> None:
+        self._set_masking(replace(self._role.masking, shares=shares))
+
     def _on_result(self, height: int, result: RoundResult) -> None:
         mark("aggregated", height)
         self._role = rules.on_aggregated(self._role, height, result)
@@ -296,7 +324,9 @@ class ValidatorNode:
             except OSError as error:
                 logger.error("Cannot store a new reading key (%s), so it is not announced; free disk space.", error)
                 return False
-        elif isinstance(message, Signed) and not isinstance(message, Presence):  # its trainer has signed it
+        elif isinstance(message, Signed) and message.sender == self._key:  # otherwise its trainer has signed it
+            if isinstance(message, Endorsement):
+                self._set_masking(on_endorsed(self._role.masking, message))
             message = sign(message, self._identity)
         return follower.publish(encode_record(message))
 

@@ -15,7 +15,7 @@ from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_m
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import BaseReport, Fault, Measurement, RoundResult, Vote
+from flobc.protocol.messages import BaseReport, Fault, Measurement, RoundResult, UpdateHeader, Vote
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import compute_score
@@ -51,6 +51,9 @@ class Scorer(Protocol):
 
     def assess(self, duty: Assess) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3). **Raises** like ``aggregate``."""
+
+    def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
+        """Return the first chunk of each masked update (MASK-7). **Raises** NotFoundError if no node has one."""
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG).
@@ -173,6 +176,10 @@ class LocalScorer:
         if fault is Fault.NONE:
             return rules.build_score_vote(duty.update, 0, elapsed_ms)
         return rules.build_fault_vote(duty.update, fault, elapsed_ms)
+
+    def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
+        """Return the first chunk of each masked update (MASK-7)."""
+        return [self._engine.read_boxes(header) for header in headers]
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG)."""

@@ -35,7 +35,8 @@ def warm_up_trainer(genesis: Genesis) -> None:
 
 def warm_up_validator(genesis: Genesis) -> None:
     """Compile the kernels that check, score and aggregate updates under the params of the genesis."""
-    tiny, model = _shrink(genesis)
+    # A masked sum needs no kernel, and its step the same ones as any other.
+    tiny, model = _shrink(replace(genesis, params=replace(genesis.params, secure_aggregation=False)))
     encoded = _encode(tiny, model)
     chunks = encoded.chunks
     zeros = bytes(32)

@@ -24,7 +24,14 @@ from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_agreements, validate_codec
+from flobc.protocol.genesis import (
+    Genesis,
+    ModelSpec,
+    TensorSpec,
+    validate_agreements,
+    validate_codec,
+    validate_secure_aggregation,
+)
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.versions import PROTOCOL_VERSION
@@ -177,7 +184,10 @@ def build_genesis(
     params = set_known_to_differ(set_sizes(settings.params, agreed.sizes), agreed.known_to_differ)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     validate_agreements(params, "genesis")
+    members = tuple(sorted(validators))
+    validate_secure_aggregation(params, len(members) or None)  # a proposal has none yet
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
+    metric = get_chain_metric(task)  # while a script still runs; the next two lines may stop it
     rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
     initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(
@@ -188,11 +198,11 @@ def build_genesis(
         salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
         model=spec,
         initial_model=compute_model_digest(initial, spec.chunk_size),
-        validators=tuple(sorted(validators)),
+        validators=members,
         trainers=tuple(sorted(trainers)),
         params=params,
         code=compute_code_digest(settings.task),
-        metric=get_chain_metric(task),
+        metric=metric,
     )
     validate_metric(genesis.metric)
     _warn_of_small_samples(params, len(genesis.trainers))

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from flobc.protocol.params import MAX_MASKING_TRAINERS, MIN_MASKED_UPDATES
+
 # Plain FedAvg: the next model is the mean of all trainers' models, weighted by examples and sent without loss.
 # McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1, with all clients in each round.
 _FEDAVG = {
@@ -92,11 +94,20 @@ WARNINGS = {
     "norm or on the examples that a trainer claims. If trainers may be dishonest, use --preset default.",
 }
 
-IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
+IMPLIED: Mapping[tuple[str, str | bool], Mapping[str, Any]] = {
     # Scoring alone rejects a long update instead of shortening it. So its limit is loose, or it would reject honest
     # trainers when a model suddenly begins to learn.
     ("scoring", "alone"): {"scoring": "alone:tolerance=2%", "norm_factor": "1600%", "trust": "flobc_plus"},
     ("scoring", "none"): {"norm_factor": "0%", "trust": "none"},
+    ("secure_aggregation", True): {
+        "scoring": "none",
+        "norm_factor": "0%",
+        "trust": "none",
+        "codec": "int16",
+        "encryption": False,
+        "min_updates": MIN_MASKED_UPDATES,
+        "max_trainers": MAX_MASKING_TRAINERS,
+    },
     # The rate of adam and yogi is about the largest change of one parameter in a round. That of the others multiplies
     # the aggregate, so no single default fits both (ADR 31).
     ("server_optimizer", "none"): {"server_learning_rate": 1, "server_momentum": 0.9},
@@ -109,10 +120,11 @@ IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
 ADAM_LEARNING_RATE = 0.002
 """The largest default rate if Adam or AdamW replaces a task's SGD. Each step moves every weight by about this much."""
 
-WITH_LOCAL_ADAM: Mapping[tuple[str, str], Mapping[str, Any]] = {
+WITH_LOCAL_ADAM: Mapping[tuple[str, str | bool], Mapping[str, Any]] = {
     # More momentum ends above FedAvg's loss.
     ("server_optimizer", "nesterov"): {"server_learning_rate": 0.769231, "server_momentum": 0.3},
     # The first rounds of a fine-tuning can lead over a loss that is 7 % higher. Short steps do not get past it.
     ("scoring", "joint"): {"max_regression": "10%"},
+    ("secure_aggregation", True): {"max_regression": "10%"},
 }
 """The defaults of these rules if trainers use Adam or AdamW (ADR 44)."""

@@ -37,8 +37,16 @@ from flobc.preparation import privacy_defaults
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import ModelSpec
-from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_AGREED_SIZES, RULES, ChainParams, get_sizes
+from flobc.protocol.genesis import ModelSpec, validate_secure_aggregation
+from flobc.protocol.params import (
+    AUTO,
+    COORDINATE_RULES,
+    MAX_AGREED_SIZES,
+    MIN_MASKED_UPDATES,
+    RULES,
+    ChainParams,
+    get_sizes,
+)
 from flobc.task_api.capabilities import (
     LoopDeclaringTask,
     PartitionedTask,
@@ -155,6 +163,7 @@ def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Pu
     if _has_end(purpose, asked):  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
+    validate_secure_aggregation(settings.params)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
         settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
     return settings
@@ -188,7 +197,8 @@ class _Values:
         """Set the values. A rule that replaces another one first brings its own."""
         for name, value in values.items():
             if value != self.by_name[name]:
-                self._set(_list_implied(name, value), f"follows from {PARAMETERS[name].flag} {value}")
+                option = PARAMETERS[name].flag if value is True else f"{PARAMETERS[name].flag} {value}"
+                self._set(_list_implied(name, value), f"follows from {option}")
         if any(name in values for name in _LENGTHS):
             self._set(dict.fromkeys(_LENGTHS), source)
         self._set(values, source)
@@ -353,6 +363,16 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
     _validate_training(values, asked)
     if purpose == "run" and values["admission"] != "allowlist":
         raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
+    if values["secure_aggregation"] and values["rounds"] == 1:
+        raise ParameterError(
+            "rounds", "With secure aggregation, the first round only records the masking keys; give --rounds 2 or more."
+        )
+    if values["secure_aggregation"] and values["admission"] == "allowlist" and values["trainers"] < MIN_MASKED_UPDATES:
+        raise ParameterError(
+            "trainers",
+            f"Secure aggregation needs at least {MIN_MASKED_UPDATES} trainers, because a sum of two shows each the "
+            "other's update.",
+        )
     is_by_site = values["validator_partition"] == BY_SITE
     if is_by_site and values["validators"] != values["trainers"]:
         raise ParameterError(

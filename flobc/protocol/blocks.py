@@ -14,6 +14,7 @@ import functools
 
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, encode
+from flobc.protocol.masking import Unmasking
 from flobc.protocol.merkle import inclusion_proof, merkle_root
 from flobc.protocol.messages import (
     Evidence,
@@ -50,6 +51,8 @@ class Reason(enum.IntEnum):
     """The update was accepted, but the block takes no step (JOINT-9)."""
     TOO_FEW = 7
     """The update was accepted, but too few others were, so a step would reveal it (ROUND-19)."""
+    NOT_UNMASKED = 8
+    """The update was accepted, but the round's masks could not be removed from the sum (MASK-11)."""
 
 
 class Backstop(enum.IntEnum):
@@ -73,6 +76,8 @@ class Closing(enum.IntEnum):
     DEADLINE = 3
     RECONFIGURATION = 4
     """The round had too few updates at its deadline, and closed without any to carry out a plan (CHAIN-16)."""
+    KEYS = 5
+    """The round closed without a step, so that the next one can use new masking keys (MASK-4)."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -140,7 +145,7 @@ class Decision:
     @property
     def is_held_back(self) -> bool:
         """Whether this update would have had a weight, but the block takes no step."""
-        return self.reason in (Reason.BACKSTOP, Reason.TOO_FEW)
+        return self.reason in (Reason.BACKSTOP, Reason.TOO_FEW, Reason.NOT_UNMASKED)
 
     @property
     def is_left_out(self) -> bool:
@@ -179,6 +184,7 @@ class Header:
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
     - ``model_step``: the digest of the encoded step from the parent's model to this one, or None if the block has no
       update to aggregate (AGG-50).
+    - ``unmasking``: the digest of what opened the sum of masked updates, or None if no sum was opened (MASK-11).
     - ``validators``: the validators that certify this block. ``configured_at`` is the height of the block that
       appointed them, or 0 for the genesis (CHAIN-17).
     - ``next_configuration``: the validators and params from the next block on, if this block carries out a plan.
@@ -205,6 +211,7 @@ class Header:
     rule: str = ""
     optimizer: OptimizerState = OptimizerState()
     model_step: Digest | None = None
+    unmasking: Digest | None = None
     validators: tuple[Key, ...] = ()
     configured_at: U64 = 0
     next_configuration: Configuration | None = None
@@ -241,11 +248,16 @@ class Body:
     votes: tuple[CountedVotes, ...]
     evidence: tuple[Evidence, ...]
     passes: tuple[ScoringPass, ...] = ()
+    unmasking: Unmasking | None = None
 
     @property
     def scored(self) -> list[int]:
-        """The positions of the scored decisions. A ``Measurement`` has one score for each of them."""
-        return [index for index, item in enumerate(self.decisions) if item.is_scored]
+        """The positions of the scored decisions. A ``Measurement`` has one score for each of them.
+
+        Masked updates cannot be scored (MASK-14).
+        """
+        pairs = enumerate(zip(self.decisions, self.headers, strict=True))
+        return [index for index, (item, header) in pairs if item.is_scored and header.masking is None]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -316,6 +328,11 @@ def compute_passes_root(passes: tuple[ScoringPass, ...]) -> bytes:
     return merkle_root([encode(item) for item in passes])
 
 
+def compute_unmasking_digest(body: Body) -> bytes | None:
+    """Return the digest by which a header names what opened the sum of its masked updates (MASK-11)."""
+    return None if body.unmasking is None else compute_digest(body.unmasking)
+
+
 def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
     """Return why ``body`` does not belong to ``header``, as (rule id, reason), or None if they match (CHAIN-7)."""
     if len(body.decisions) != header.num_decisions:
@@ -329,6 +346,8 @@ def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
         return "CHAIN-7", "the Merkle root of the evidence differs from the root in the header"
     if compute_passes_root(body.passes) != header.passes_root:
         return "CHAIN-7", "the Merkle root of the scoring passes differs from the root in the header"
+    if compute_unmasking_digest(body) != header.unmasking:
+        return "MASK-11", "the seeds in the body do not have the digest that is in the header"
     if len(body.votes) != len(body.decisions) or len(body.headers) != len(body.decisions):
         return "CHAIN-7", "the body does not have one update header and one list of votes for each decision"
     for decision, update, votes in zip(body.decisions, body.headers, body.votes, strict=True):

@@ -119,7 +119,11 @@ def encrypt_chunk(secret: bytes, context: bytes, index: int, data: bytes) -> byt
     With another ``context``, the result is different. So a trainer cannot pass off the encrypted update of another
     trainer as its own.
     """
-    key = _derive("ChunkKey", secret + context)
+    return apply_key_stream(_derive("ChunkKey", secret + context), index, data)
+
+
+def apply_key_stream(key: bytes, index: int, data: bytes) -> bytes:
+    """Return ``data`` XOR stream ``index`` of AES-256 in counter mode. No stream may encrypt two texts."""
     start = index.to_bytes(8, "big") + bytes(8)
     return Cipher(algorithms.AES(key), modes.CTR(start)).encryptor().update(data)
 

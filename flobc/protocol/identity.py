@@ -85,6 +85,10 @@ class Identity:
         """
         return _agree(crypto_sign_ed25519_sk_to_curve25519(self._secret), point)
 
+    def agree_with_key(self, key: PublicKey) -> bytes:
+        """Return the 32-byte secret that this key shares with the owner of an acceptable public ``key``."""
+        return agree_with(key, crypto_sign_ed25519_sk_to_curve25519(self._secret))
+
     def __repr__(self) -> str:
         return f"Identity({short_id(self.public_key)})"
 
@@ -118,6 +122,11 @@ def _convert(key: PublicKey) -> bytes:
     return crypto_sign_ed25519_pk_to_curve25519(key)
 
 
+def is_valid_public_key(key: bytes) -> bool:
+    """Return whether ``validate_public_key`` accepts a key."""
+    return len(key) == PUBLIC_KEY_BYTES and crypto_core_ed25519_is_valid_point(key)
+
+
 def validate_public_key(key: bytes) -> None:
     """Check that a public key is acceptable.
 
@@ -128,7 +137,7 @@ def validate_public_key(key: bytes) -> None:
     """
     if len(key) != PUBLIC_KEY_BYTES:
         raise RemoteProtocolError(_RULE, f"a public key of {PUBLIC_KEY_BYTES} bytes", f"{len(key)} bytes")
-    if not crypto_core_ed25519_is_valid_point(key):
+    if not is_valid_public_key(key):
         raise RemoteProtocolError(_RULE, "the canonical encoding of a curve point of prime order", f"key {key.hex()}")
 
 

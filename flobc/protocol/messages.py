@@ -110,6 +110,14 @@ class Signed(Signable):
 
 
 @dataclasses.dataclass(frozen=True)
+class MaskedFields:
+    """What the header of a masked update adds: the digest of each validator's shares, and masked peaks (MASK-7)."""
+
+    share_digests: tuple[Digest, ...]
+    peaks: tuple[U64, ...]
+
+
+@dataclasses.dataclass(frozen=True)
 class UpdateHeader(Signed):
     """A trainer's signed description of one update (ROUND-2).
 
@@ -120,6 +128,7 @@ class UpdateHeader(Signed):
     - ``size_bytes``: the total size of the chunks.
     - ``payload_root``: the Merkle root over the chunks.
     - ``updates``: how many updates the trainer has published on this chain, including this one (PRIV-16).
+    - ``masking``: None unless the chain has secure aggregation. Then ``norm`` is 0.
     """
 
     SENDER = "trainer"
@@ -134,6 +143,7 @@ class UpdateHeader(Signed):
     num_chunks: U32
     size_bytes: U64
     updates: U32 = 1
+    masking: MaskedFields | None = None
     signature: Signature = NO_SIGNATURE
 
     @functools.cached_property
@@ -440,6 +450,47 @@ class Grant(Signed):
 
 
 @dataclasses.dataclass(frozen=True)
+class MaskingKey(Signed):
+    """A trainer or validator announces the key with which its process takes part in secure aggregation (MASK-2).
+
+    ``height`` is that of the newest block that it knows, so that an old record cannot be replayed. ``num_examples`` is
+    a trainer's claim, from which its weight follows until it has an accepted update.
+    """
+
+    SENDER = "member"
+    chain: Digest
+    member: Key
+    height: U64
+    key: Key
+    num_examples: U64
+    signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
+class Endorsement(Signed):
+    """A validator agrees that round ``height`` opens the sum of this list of masked updates, and no other (MASK-9)."""
+
+    SENDER = "validator"
+    chain: Digest
+    validator: Key
+    height: U64
+    list_digest: Digest
+    signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
+class SeedShares(Signed):
+    """A validator's shares of the seeds that open a certified list's sum, with one item for each update (MASK-10)."""
+
+    SENDER = "validator"
+    chain: Digest
+    validator: Key
+    list_digest: Digest
+    items: tuple[tuple[Digest, ...], ...]
+    signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
 class Evidence:
     """Two encoded records that one key signed although they conflict. An honest node never signs both (CHAIN-12)."""
 
@@ -462,9 +513,14 @@ LogRecord = (
     | Approve
     | RecoveryPiece
     | Presence
+    | MaskingKey
+    | Endorsement
+    | SeedShares
 )
 Record = LogRecord | UpdateHeader | UpdateChunk
-Request = Join | Forget | Grant | Presence
+Announcement = Presence | MaskingKey
+"""What a trainer says about its process. Validators keep it until the log has it."""
+Request = Join | Forget | Grant | Announcement
 """Records that members send on the updates topic, because only validators write to the log."""
 
 _TYPES: dict[int, type[Any]] = {
@@ -484,6 +540,9 @@ _TYPES: dict[int, type[Any]] = {
     14: Presence,
     16: UpdateHeader,
     17: UpdateChunk,
+    18: MaskingKey,
+    19: Endorsement,
+    20: SeedShares,
 }
 _CODES = {cls: code for code, cls in _TYPES.items()}
 

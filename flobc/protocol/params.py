@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from flobc.protocol.encoding import U8, U16, U32, U64, Key
-from flobc.protocol.parameter_fields import CODECS, PPM, WITH_NOISE, CodecName, declare, unless, when
+from flobc.protocol.parameter_fields import CODECS, PPM, WITH_NOISE, CodecName, Condition, declare, unless, when
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import AgreedSize, TrustParams, WeightParams
 
@@ -47,6 +47,12 @@ MAX_VOTES_PER_BATCH = 512
 
 A batch of this size, with a header for every vote, takes about half of the largest log record (WIRE-11).
 """
+MIN_MASKED_UPDATES = 3
+"""Fewest updates in a sum of secure aggregation. From a sum of two, each trainer would get the other's update."""
+MAX_MASKING_TRAINERS = 64
+"""Most trainers with secure aggregation. A validator's shares take 32 bytes for each pair, in one record (WIRE-11)."""
+MAX_MASKING_VALIDATORS = 32
+"""Most validators with secure aggregation. Each takes 32 bytes of every header in a batch of votes (WIRE-11)."""
 _MAX_U32 = 2**32 - 1
 
 
@@ -85,7 +91,7 @@ class ScoringParams:
         "10% by default if trainers use adam or adamw; without code, 2% for a table and otherwise 10%; "
         "0%: no limit, and the server optimiser never starts again",
         maximum=_MAX_U32,
-        read_if=(when("scoring", "joint"),),
+        read_if=(Condition("scoring", ("joint",), otherwise=when("secure_aggregation", "true")),),
     )
     metric: Literal["loss", "accuracy"] = declare(
         "loss",
@@ -341,6 +347,9 @@ class ChainParams:
         name="encryption",
         choices=("encrypted", "open"),
         unit="switch",
+    )
+    secure_aggregation: bool = declare(
+        False, "mask updates, so that only their sum can be read; then no update is scored"
     )
     max_votes_per_batch: U16 = declare(
         64, "largest number of votes in one record", minimum=1, maximum=MAX_VOTES_PER_BATCH, is_option=False

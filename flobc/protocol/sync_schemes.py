@@ -70,6 +70,7 @@ class SyncParams:
         minimum=1,
         maximum=_MAX_COUNT,
         read_if=(unless("sync", "bsp"), WITHOUT_NOISE),
+        is_rare=True,
     )
     min_updates: int = declare(
         1, "fewest updates with which a round closes, and from which a step is made", minimum=1, maximum=_MAX_COUNT

@@ -1,6 +1,6 @@
 """The version of the protocol. A release reads only chains of its own version (CHAIN-31)."""
 
-PROTOCOL_VERSION = 10
+PROTOCOL_VERSION = 11
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from flobc.node.masked_updates import build_masked_coding
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import count_keys_bytes
+from flobc.protocol.secret_sharing import SCALAR_BYTES
 from flobc.task_api.model_spec import build_step_coding
 from flobc.text.formatting import show_size
 
@@ -28,8 +30,13 @@ class Traffic:
 
 
 def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
-    """Return the traffic of a trainer that takes part in every round, if the chain has so many validators."""
+    """Return the traffic of a trainer that takes part in every round, if the chain has so many validators.
+
+    A masked update's boxes are counted for the trainers of the genesis.
+    """
     step_bytes = build_step_coding(genesis).size_bytes
     update_bytes = step_bytes + (count_keys_bytes(validators) if genesis.params.payloads == "encrypted" else 0)
+    if genesis.params.secure_aggregation:
+        update_bytes = sum(build_masked_coding(genesis).chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
     bits = 8 * (update_bytes + step_bytes) / genesis.model.size
     return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits, 4))

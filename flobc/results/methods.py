@@ -11,7 +11,7 @@ from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.data.table_encoding import TableEncoding
 from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.protocol.blocks import Block, Reason
+from flobc.protocol.blocks import Block, Closing, Reason
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
@@ -30,6 +30,11 @@ _SCORINGS = {
     "alone": "Validators judged each update separately on their own validation rows.",
     "none": "Validators checked only that the updates were well formed.",
 }
+_MASKING = (
+    "Updates were protected by secure aggregation (double masking; Bonawitz and others, 2017), so that only sums of at "
+    "least {} were revealed. The first round only exchanged keys. Validators measured each round's model on their own "
+    "validation rows, and judged no single update."
+)
 _RULES = {
     "weighted_mean": "a weighted mean",
     "median": "the coordinate-wise median",
@@ -130,6 +135,8 @@ def describe_training(
             f"The model took no step in {show_count(few, 'round')}, because fewer updates than the agreed minimum "
             "were usable."
         )
+    if masked := sum(any(item.reason is Reason.NOT_UNMASKED for item in block.body.decisions) for block in blocks):
+        sentences.append(f"The model took no step in {show_count(masked, 'round')}, whose sum could not be unmasked.")
     if len(blocks) < reader.height:
         sentences.append(f"Who took part is known for only {show_count(len(blocks), 'round')}; the others were pruned.")
     table = read_site_table(reader, sites, reader.height)
@@ -197,7 +204,7 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
         how += f"{training.schedule} schedule{batches}"
     return [
         f"In a round, each site trained for {length} ({how}).",
-        _SCORINGS[params.scoring.mode],
+        _MASKING.format(params.sync.min_updates) if params.secure_aggregation else _SCORINGS[params.scoring.mode],
         f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
         "each round.",
         privacy,
@@ -207,8 +214,8 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
 def list_site_remarks(blocks: Sequence[Block], site: SiteNodes) -> tuple[str, ...]:
     """Return how often a site was absent or left out. That too few others were usable (ROUND-19) is neither."""
     counts: Counter[str] = Counter()
-    for block in blocks:
+    for block in (block for block in blocks if block.header.closing is not Closing.KEYS):
         own = [item for item in block.body.decisions if item.trainer == site.trainer]
-        if not any(item.share or item.reason is Reason.TOO_FEW for item in own):
+        if not any(item.share or item.reason in (Reason.TOO_FEW, Reason.NOT_UNMASKED) for item in own):
             counts["its update was left out" if own else "absent"] += 1
     return tuple(f"{what} in {count} of {show_count(len(blocks), 'round')}" for what, count in sorted(counts.items()))

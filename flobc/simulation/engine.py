@@ -47,7 +47,7 @@ from flobc.preparation.genesis_builder import PreparedChain
 from flobc.privacy.accountant import count_affordable
 from flobc.protocol.best_model import BestModel, choose_best, get_monitored
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
-from flobc.protocol.messages import Join, Presence, UpdateHeader, compute_update_id
+from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.simulation.attacker_knowledge import HonestUpdateOracle
 from flobc.simulation.memory_budget import HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
@@ -56,7 +56,7 @@ from flobc.simulation.scenario import Scenario
 from flobc.simulation.steering import build_approval, build_training_plan, describe_steering, get_training
 from flobc.simulation.stragglers import Speeds
 from flobc.simulation.trainer_states import TrainerStates
-from flobc.simulation.trainers import Trainers, TrainingPool
+from flobc.simulation.trainers import FIRST_ENTROPY, Trainers, TrainingPool
 from flobc.task_api.calls import measure
 from flobc.task_api.task import Task
 
@@ -241,10 +241,10 @@ class SimulationEngine:
     def _ask_to_join(self, index: int, record: bytes) -> None:
         """Deliver a request to join. This does nothing, because in this class no trainer asks to join."""
 
-    def _announce(self, index: int, record: Presence) -> None:
-        """Tell the validators that a trainer leaves or returns."""
+    def _announce(self, index: int, record: Announcement) -> None:
+        """Tell the validators that a trainer leaves, returns or has a new masking key."""
         for node in self._nodes:
-            self.clock.call_later(NETWORK_MS, functools.partial(node.on_presence, record))
+            self.clock.call_later(NETWORK_MS, functools.partial(node.on_announcement, record))
 
     def _start_nodes(self) -> None:
         """Start every validator, and continue the run that is in the stores.
@@ -277,7 +277,7 @@ class SimulationEngine:
         stores = self._deps.stores
         scorer = LocalScorer(self._engine, self._deps.shards.validators[index])
         self._scorers.append(scorer)
-        environment = Environment(self.log, self.clock, self.speeds.durations)
+        environment = Environment(self.log, self.clock, self.speeds.durations, FIRST_ENTROPY)
         return ValidatorNode(environment, prepared.validators[index], scorer, stores.seals)
 
     def _wake_trainers(self, state: ChainState) -> list[int]:

@@ -23,6 +23,7 @@ from flobc.protocol.configuration import Configuration, Plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
+    Announcement,
     Invitation,
     Join,
     Presence,
@@ -190,7 +191,7 @@ class FaultyEngine(SimulationEngine):
         offset_ms = round(clocks.offset * (2 * draw_share(seed, "offset", index) - 1))
         clock = NodeClock(self.clock, lambda: node.step(), drift_ppm, offset_ms)  # noqa: PLW0108 - built below
         follower = LiveFollower(log, self.state, clock, self.log.offset, self.log.recall)
-        environment = Environment(follower, clock, self.speeds.durations)
+        environment = Environment(follower, clock, self.speeds.durations, entropy=self.clock.now_ms.to_bytes(8))
         node = ValidatorNode(environment, prepared.validators[index], scorer, deps.stores.seals)
         return VirtualValidator(node, follower, clock, self.clock, self._scenario.network.poll)
 
@@ -234,16 +235,17 @@ class FaultyEngine(SimulationEngine):
         record = Presence(self.state.chain, identity.public_key, self.state.height, number, status)
         self._announce(index, sign(record, identity))
 
-    def _announce(self, index: int, record: Presence) -> None:
+    def _announce(self, index: int, record: Announcement) -> None:
         now_ms = self.clock.now_ms
         size_bytes = len(encode_record(record))
-        labels = ("presence", index, record.number)
+        labels = ("presence", index, record.number) if isinstance(record, Presence) else ("key", index, now_ms)
         at_ms = self.network.send(Node("trainer", index), now_ms, size_bytes, "updates", *labels)
 
         def deliver() -> None:
             for number, validator in self._validators.items():
                 node = Node("validator", number)
-                validator.take_presence(self.network.receive(node, at_ms, size_bytes, record.trainer, *labels), record)
+                received_ms = self.network.receive(node, at_ms, size_bytes, record.sender, *labels)
+                validator.take_announcement(received_ms, record)
 
         self.clock.call_later(at_ms - now_ms, deliver)
 

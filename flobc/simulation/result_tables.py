@@ -172,12 +172,22 @@ def explain_stop(state: ChainState) -> str:
             f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
             "start the missing validators."
         )
+    if state.scoring is not None and state.scoring.masked is not None:
+        return (
+            f"The chain stopped at height {state.height}: {len(state.scoring.masked.shares)} of {validators} "
+            f"validators helped to unmask the round's sum, but {quorum} must; start the missing validators."
+        )
     if state.scoring is not None:
         return (
             f"The chain stopped at height {state.height}: {len(state.scoring.current.measurements)} of {validators} "
             f"validators assessed the round's model, but {quorum} must and then go on; start the missing validators."
         )
     voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
+    if len(voters) >= quorum and state.params.secure_aggregation:
+        return (
+            f"The chain stopped at height {state.height}: secure aggregation needs the updates of "
+            f"{state.params.sync.min_updates} trainers, but has {state.round_view.decided_updates}; start others."
+        )
     return (
         f"The chain stopped at height {state.height}: {len(voters)} of {validators} validators voted in the "
         f"open round, but {quorum} must; start the missing validators or trainers."

@@ -57,7 +57,7 @@ from flobc.simulation.memory_budget import LARGE_BYTES, count_workers, has_room,
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_fingerprint import record_fingerprint, validate_same_task
 from flobc.simulation.task_workers import TaskInProcesses
-from flobc.task_api.calls import closing_task
+from flobc.task_api.calls import assign_all_nodes, closing_task
 from flobc.task_api.capabilities import SerialTask, has_capability
 from flobc.task_api.task import DatasetExamples, Task
 from flobc.task_api.triggers import build_probes
@@ -129,7 +129,10 @@ def run_chain(
     callbacks: Callback | Sequence[Callback] = (),
     observer: Observer | None = None,
 ) -> RunResult:
-    """Do the work of :func:`flobc.api.run`. If the settings name the task (``is_named``), workers can load it."""
+    """Do the work of :func:`flobc.api.run`.
+
+    ``is_named`` says whether the settings name the task. Then workers can load it, and a resumed run finds it again.
+    """
     build_attacks(settings)  # finds mistakes before the data is loaded
     set_device(settings.device)
     root = None if directory is None else Path(directory)
@@ -152,19 +155,16 @@ def run_chain(
         open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
         if root is not None:
-            record_data(root, task, shards.splits)
-            if not is_named:
-                record_fingerprint(root, prepared, shards)
+            _record_task(root, prepared, shards, is_named=is_named)
         simulation = SimulationEngine(settings, EngineDeps(prepared, shards, stores, recorder, workers, computing))
         with closing(simulation):
             simulation.run(settings.rounds)
         if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
             save_settings(root, end_at(fit_training(settings, task), simulation.state.height))
         results["head"] = simulation.state.head_digest.hex()
-        blocks = map(stores.blocks.get, range(1, simulation.state.height + 1))
         return RunResult(
             state=simulation.state,
-            blocks=tuple(block for block in blocks if block is not None),
+            blocks=tuple(filter(None, map(stores.blocks.get, range(1, simulation.state.height + 1)))),
             tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.collector.tests}.items())),
             directory=root,
             prepared=prepared,
@@ -178,6 +178,13 @@ def run_chain(
             best=simulation.best,
             site_nodes=sites,
         )
+
+
+def _record_task(root: Path, prepared: PreparedChain, shards: Shards, *, is_named: bool) -> None:
+    """Write what shows a resumed run that it has the same data and the same task."""
+    record_data(root, prepared.task, shards.splits)
+    if not is_named:
+        record_fingerprint(root, prepared, shards)
 
 
 def _needs_processes(task: Task, shards: Shards) -> bool:
@@ -241,6 +248,7 @@ def prepare_run(settings: ResolvedSettings, task: Task, shards: Shards, root: Pa
 
     **Raises** UsageError if anything else differs from the run in ``root``.
     """
+    assign_all_nodes(task)
     prepared = prepare_chain(settings, task, shards=shards)
     if root is not None and is_run_directory(root):
         first = load_genesis(root)

@@ -26,7 +26,7 @@ from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.result_tables import Results, save_results
 from flobc.simulation.runner import open_processes, open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
-from flobc.task_api.calls import prefers_many
+from flobc.task_api.calls import assign_all_nodes, prefers_many
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 
@@ -124,6 +124,7 @@ def prepare_chain(simulation: SimulationSpec, task: Task, shards: Shards | None 
     members = [key.public_key for index, key in enumerate(trainers) if index not in late]
     added = list_joiners(simulation.scenario, settings, "validator")
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
+    assign_all_nodes(task)
     genesis, initial = build_genesis(settings, task, members, first, find_agreements(settings, task, trainers, shards))
     return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 

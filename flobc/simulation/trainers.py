@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -16,7 +17,7 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Join, Presence, UpdateHeader, decode_record
+from flobc.protocol.messages import Announcement, Join, UpdateHeader, decode_record
 from flobc.simulation.clock_skew import NodeClock
 from flobc.simulation.stragglers import Speeds
 from flobc.task_api.calls import prefers_many
@@ -35,6 +36,8 @@ MAX_PASS_FLOATS = 1 << 20
 With more values, a step would not fit into the processor's cache.
 """
 MAX_PASS = 256
+FIRST_ENTROPY = bytes(8)
+"""What a simulated node draws at its first start. A later start draws its count, or the time, in as many bytes."""
 
 
 @dataclass(frozen=True)
@@ -160,7 +163,7 @@ class Trainers:
 
     ``publish`` is called with a trainer's number and payload. ``ask_to_join`` is called with a trainer's number and its
     request to join. ``build_join`` is called with a trainer's number. It returns the request to join, or None if the
-    trainer is in the genesis. ``announce`` is called with a trainer's number and its Presence.
+    trainer is in the genesis. ``announce`` is called with a trainer's number and its announcement.
     """
 
     learning: TrainerContext
@@ -172,13 +175,14 @@ class Trainers:
     pool: TrainingPool
     publish: Callable[[int, Payload], None]
     ask_to_join: Callable[[int, bytes], None]
-    announce: Callable[[int, Presence], None]
+    announce: Callable[[int, Announcement], None]
     build_join: Callable[[int], Join | None]
     open_residuals: Callable[[int], ModelStore]
 
     def __post_init__(self) -> None:
         self._awake: dict[int, _Awake] = {}
         self._signed: dict[int, UpdateHeader] = {}
+        self.starts: Counter[int] = Counter()
         self.open_residuals = functools.cache(self.open_residuals)  # they last while a trainer sleeps
 
     @property
@@ -252,16 +256,18 @@ class _Awake(Follower):
         identity = trainers.identities[index]
         shard = trainers.shards[index]
         member = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.open_residuals(index))
-        environment = Environment(self, self.clock, trainers.speeds.durations)
+        # A trainer that crashed has a new masking key, but a resumed run must repeat its round with the old one.
+        environment = Environment(self, self.clock, trainers.speeds.durations, trainers.starts[index].to_bytes(8))
+        trainers.starts[index] += 1
         send = functools.partial(trainers.send, index)
         self.node = TrainerNode(
             environment, trainers.learning, trainers.wrap(member, trainers.learning), send, joint=self.train
         )
 
     def publish(self, record: bytes) -> bool:
-        """Send a Join or a Presence. Return False, because this does not change the trainer's state yet."""
+        """Send a Join or an announcement. Return False, because this does not change the trainer's state yet."""
         request = decode_record(record)
-        if isinstance(request, Presence):
+        if isinstance(request, Announcement):
             self._trainers.announce(self._index, request)
         else:
             self._trainers.ask_to_join(self._index, record)

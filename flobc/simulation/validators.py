@@ -11,7 +11,7 @@ from flobc.node.validator import ValidatorNode
 from flobc.node.validator_jobs import LocalScorer
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.topics import Entry
-from flobc.protocol.messages import Presence, UpdateHeader
+from flobc.protocol.messages import Announcement, UpdateHeader
 from flobc.simulation.clock_skew import NodeClock
 
 
@@ -36,7 +36,7 @@ class VirtualValidator:
     poll_ms: int
 
     def __post_init__(self) -> None:
-        self._inbox: list[tuple[int, int, UpdateHeader | Presence | Entry]] = []
+        self._inbox: list[tuple[int, int, UpdateHeader | Announcement | Entry]] = []
         self._order = itertools.count()
         self._planned: set[int] = set()
         self.simulation.call_later(0, self._poll)
@@ -59,8 +59,8 @@ class VirtualValidator:
         """Deliver an update's whole payload at ``at_ms``."""
         self._deliver(at_ms, header)
 
-    def take_presence(self, at_ms: int, record: Presence) -> None:
-        """Deliver a trainer's Presence at ``at_ms``."""
+    def take_announcement(self, at_ms: int, record: Announcement) -> None:
+        """Deliver a trainer's announcement at ``at_ms``."""
         self._deliver(at_ms, record)
 
     def stop(self) -> None:
@@ -68,7 +68,7 @@ class VirtualValidator:
         self.clock.stop()
         self._inbox.clear()
 
-    def _deliver(self, at_ms: int, item: UpdateHeader | Presence | Entry) -> None:
+    def _deliver(self, at_ms: int, item: UpdateHeader | Announcement | Entry) -> None:
         """Put an item into the inbox, and schedule the first poll after its arrival."""
         heapq.heappush(self._inbox, (at_ms, next(self._order), item))
         tick_ms = -(-at_ms // self.poll_ms) * self.poll_ms
@@ -87,8 +87,8 @@ class VirtualValidator:
                 headers.append(item)
                 continue
             self._take_payloads(headers)
-            if isinstance(item, Presence):
-                self.node.on_presence(item)
+            if isinstance(item, Announcement):
+                self.node.on_announcement(item)
             else:
                 self.follower.take([item])
         self._take_payloads(headers)

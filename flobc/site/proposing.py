@@ -16,6 +16,7 @@ from flobc.errors import UsageError
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import compute_digest
+from flobc.protocol.params import MIN_MASKED_UPDATES
 from flobc.results.disclosure import release
 from flobc.results.figures import SiteFigures
 from flobc.results.measuring import describe_site, is_cheap_alone
@@ -78,9 +79,7 @@ def build_proposal(
     counted = [card for card in invited if card.name not in terms.held_out]
     if not counted:
         raise UsageError("--hold-out leaves no site to train; to measure a model, use --start-from with --rounds 0.")
-    min_sites = terms.min_sites or (min(FEWEST_HIDING, len(counted)) if terms.is_training else 1)
-    if min_sites > len(counted):
-        raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
+    min_sites = _count_min_sites(terms, counted, is_masked=bool(given.get("secure_aggregation")))
     schema = b""
     if isinstance(task, TaskUri):
         task = task if origin is None else continue_task(origin, task)
@@ -156,6 +155,18 @@ def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
         return None
     with _arrange_data(proposal.dataset, sample.own, proposal.schema) as data:
         return release(describe_site(options, data, sample.min_patients), sample.min_patients, proposal.schema)
+
+
+def _count_min_sites(terms: Terms, counted: list[Card], *, is_masked: bool) -> int:
+    min_sites = terms.min_sites or (min(FEWEST_HIDING, len(counted)) if terms.is_training else 1)
+    if min_sites > len(counted):
+        raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
+    if is_masked and min_sites < MIN_MASKED_UPDATES:
+        raise UsageError(
+            f"Secure aggregation needs a training with at least {MIN_MASKED_UPDATES} sites in each round, because a "
+            "sum of two shows each site the other's update; invite more sites, or raise --min-sites."
+        )
+    return min_sites
 
 
 def _count_validators(terms: Terms, trainers: list[Card]) -> int:

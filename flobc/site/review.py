@@ -15,6 +15,7 @@ from hashlib import sha256
 from typing import Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
+from flobc.chain.update_readers import describe_collusion
 from flobc.config.run_parameters import describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
@@ -391,8 +392,16 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     everyone = _name_everyone(review)
     verb = "are" if review.view.chain else "may be"
     validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
-    is_encrypted = review.study.proposal.genesis.params.payloads == "encrypted"
-    yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
+    proposal = review.study.proposal
+    params = proposal.genesis.params
+    if params.secure_aggregation:
+        count = len(_list_validators(review))
+        possible = [count] if review.view.chain else range(proposal.min_validators, len(proposal.trainers) + 1)
+        yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible)}"
+        yield "shares of masks go to", validators
+    else:
+        is_encrypted = params.payloads == "encrypted"
+        yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
     yield "scores go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
     yield "models go to", "the sites that take part, and whomever they pass them on to"
 
@@ -421,9 +430,14 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     proposal = review.study.proposal
     if (rule := proposal.genesis.params.aggregation.rule) != MEAN:
         yield f"the rule {rule} may make a step from fewer sites than the minimum, so models may reveal single updates"
+    if proposal.genesis.params.secure_aggregation:
+        yield "no update is scored, so a site with a mistake keeps its weight, and one site can stop all progress"
+        if proposal.min_sites < len(proposal.trainers):
+            yield "if a site misses a round, the sums before and after it differ by about its update; see --min-sites"
     if proposal.keep_updates:
         size_bytes = count_update_bytes(proposal)
-        yield f"each validator keeps all updates ({show_size(size_bytes)}), and can give them to an auditor"
+        kept = "masked updates" if proposal.genesis.params.secure_aggregation else "updates"
+        yield f"each validator keeps all {kept} ({show_size(size_bytes)}), and can give them to an auditor"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
     for name, size in proposal.sizes.items():

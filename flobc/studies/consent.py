@@ -196,6 +196,8 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
         return f"the site has already taken part in a study {study.proposal.name}"
     if _get_name(state, study) not in study.proposal.trainers:
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but a report has no noise"
+    if dataset.require_secure_aggregation and not study.proposal.genesis.params.secure_aggregation:
+        return f"{name} is only for studies with --secure-aggregation"
     budget = compute_trainer_budget(study)
     if budget is None:
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"

@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from flobc.config.file_validation import FileModel, parsed, read_model
-from flobc.config.value_types import choice, device, number, text, whole
+from flobc.config.value_types import choice, device, number, switch, text, whole
 from flobc.config.yaml_loader import parse_document
 from flobc.data.disclosure import FEWEST_PERSONS
 from flobc.privacy.accountant import get_epsilon
@@ -65,7 +65,7 @@ class Rule(FileModel):
         training = decode_train_settings(proposal.genesis.training)
         reads_all = bool(params.privacy.noise or training.epochs)
         return (
-            params.payloads == "encrypted"
+            (params.payloads == "encrypted" or params.secure_aggregation)
             and not proposal.keep_updates
             and params.aggregation.rule == MEAN
             # With one huge size, a site would control the model, and the public models would reveal its updates.
@@ -82,7 +82,8 @@ class Rule(FileModel):
 class DatasetPolicy(FileModel):
     """A data set. ``epsilon`` at ``delta`` is its budget for all studies; ``validation`` is other data to score on.
 
-    Nothing that the site publishes about it describes fewer than ``min_patients`` persons (STUDY-17).
+    Nothing that the site publishes about it describes fewer than ``min_patients`` persons (STUDY-17). With
+    ``require_secure_aggregation``, it trains only in studies that mask its updates (STUDY-10).
     """
 
     path: Annotated[str, parsed(text("a path"))]
@@ -90,6 +91,7 @@ class DatasetPolicy(FileModel):
     epsilon: Annotated[float | None, parsed(number(above=True))] = None
     delta: Annotated[float, parsed(number(1 / PICO, 0.1))] = PrivacyParams().delta / PICO
     min_patients: Annotated[int, parsed(whole(1))] = FEWEST_PERSONS
+    require_secure_aggregation: Annotated[bool, parsed(switch(True, False))] = False
     approve: tuple[Rule, ...] = ()
 
     @model_validator(mode="after")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from flobc.data.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name, validate_paths
 from flobc.errors import PACKAGES
-from flobc.protocol.genesis import validate_genesis
+from flobc.protocol.genesis import validate_genesis, validate_secure_aggregation
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import is_trust_by_evidence, omit_agreements, set_sizes
 from flobc.studies.documents import require, validate_names, validate_text
@@ -25,7 +25,7 @@ from flobc.user_code.plugins import list_plugin_rules
 SCHEMA = "schema.json"
 """The name under which a study's task finds its schema."""
 _SOURCE = re.compile(r"([\w-]{1,100}/){0,8}[\w-]{1,100}\.py", re.ASCII)
-_ANY_VALIDATOR = Identity.from_seed(bytes(32)).public_key
+_ANY_VALIDATORS = tuple(sorted(Identity.from_seed(bytes([index]) * 32).public_key for index in range(2)))
 _MAX_TASK_CHARACTERS = 4096
 """Enough for a name with hundreds of dropped columns. The limit bounds the time to parse it."""
 
@@ -153,7 +153,11 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     invited = {card.name: card.key for card in version.cards if card.name in proposal.sites}
     sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
     trainers = tuple(sorted(invited.values()))
-    validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=(_ANY_VALIDATOR,)))
+    validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=_ANY_VALIDATORS))
+    require(proposal.rounds or not params.secure_aggregation, "the study has secure aggregation, but no rounds")
+    # Any number of validators between these two may start the study.
+    for validators in (proposal.min_validators, len(proposal.trainers)):
+        validate_secure_aggregation(params, validators)
     validate_text("the genesis", genesis.name + genesis.task + genesis.training)
     training = decode_train_settings(genesis.training)
     is_one_step = (training.optimizer, training.steps) == ("sgd", 1)

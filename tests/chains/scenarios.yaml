@@ -67,3 +67,14 @@ absences:
   run: {trainers: 5, validators: 1, rounds: 9, sync: bsp, round_timeout: 5s, liveness_rounds: 2, codec: int16}
   speeds: {training: 2s, stragglers: [{share: 20%, factor: 4}]}
   churn: {events: [{at: 1s, what: crash, trainers: [0]}, {at: 6s, what: leave, trainers: [1, 2]}, {at: 14s, what: return, trainers: [1]}]}
+masked:
+  run: {trainers: 4, validators: 4, rounds: 6, secure_aggregation: true, round_timeout: 5s, sizes: "20,40,160,80"}
+  speeds: {training: 2s}
+  churn: {events: [{at: 3s, what: crash, trainers: [0]}, {at: 9s, what: return, trainers: [0]}]}
+masked_garbage:
+  run: {trainers: 3, validators: 2, rounds: 5, secure_aggregation: true, server_optimizer: none}
+  attacks: {trainers: ["sign_flip:factor=6@33%"]}
+masked_lost_shares:
+  run: {trainers: 3, validators: 4, rounds: 3, secure_aggregation: true, round_timeout: 5s}
+  speeds: {training: 2s}
+  churn: {events: [{at: 1s, what: crash, validators: [0, 1]}, {at: 1500ms, what: return, validators: [1]}]}

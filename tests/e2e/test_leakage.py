@@ -45,7 +45,7 @@ paper:
 def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: Any) -> dict[str, dict[str, float]]:
     """How much more than by guessing each party finds, in points, by attack and position."""
     result = run(
-        task="digits:mlp", rounds=1, encryption=payloads == "encrypted", directory=folder / payloads, **changes
+        task="digits:mlp", encryption=payloads == "encrypted", directory=folder / payloads, **{"rounds": 1} | changes
     )
     settings = result.prepared.settings
     chain = ObservedChain(folder / payloads, result.prepared, folder)
@@ -65,6 +65,13 @@ def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
     assert min(is_open.values()) > 60
     assert min(encrypted[name] for name in READERS) > 60
     assert max(encrypted[name] for name in STRANGERS) < 40
+
+
+def test_with_secure_aggregation_only_a_quorum_recovers_more_than_another_trainer(tmp_path: Path) -> None:
+    """MASK-6. A trainer knows its own part of the sum, and so finds more than an outsider."""
+    (found,) = measure(tmp_path, "masked", ("linear_layer",), secure_aggregation=True, rounds=2, **ONE_STEP).values()
+    assert found["outsider"] == found["validator"] == found["validators"] == found["auditor"] <= found["trainer"] < 40
+    assert found["quorum"] > 60
 
 
 @pytest.mark.slow

@@ -58,7 +58,7 @@ class SilentValidator(ValidatorNode):
     def on_payloads(self, headers: Sequence[UpdateHeader]) -> None:
         """Nobody listens."""
 
-    def on_presence(self, record: Presence) -> None:
+    def on_announcement(self, record: Presence) -> None:
         """Nobody listens."""
 
     def on_commit(self) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-RULE = r"(?:WIRE|CHAIN|ROUND|JOINT|SYNC|TRUST|AGG|PRIV|STUDY|RESULTS)-W?\d+"
+RULE = r"(?:WIRE|CHAIN|ROUND|JOINT|SYNC|TRUST|AGG|PRIV|MASK|STUDY|RESULTS)-W?\d+"
 RANGE = re.compile(rf"({RULE})(?: to |\.\.)({RULE})")
 
 

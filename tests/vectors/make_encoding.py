@@ -27,6 +27,7 @@ from flobc.protocol.messages import (  # noqa: E402
     Approve,
     Assessment,
     BaseReport,
+    Endorsement,
     Evidence,
     Fault,
     Forget,
@@ -34,11 +35,14 @@ from flobc.protocol.messages import (  # noqa: E402
     Grant,
     Invitation,
     Join,
+    MaskedFields,
+    MaskingKey,
     Presence,
     ReadingKey,
     Ready,
     RecoveryPiece,
     Seal,
+    SeedShares,
     Signed,
     Status,
     Timeout,
@@ -58,7 +62,7 @@ from tests.support.reconfiguration import ChangingChain  # noqa: E402
 
 PATH = HERE / "encoding.json"
 LOGGED = (VoteBatch, Assessment, Timeout, Ready, Seal, Join, Evidence, ReadingKey, Forget, Forgotten, Grant)
-RECORDS = (*LOGGED, Approve, RecoveryPiece, Presence, UpdateHeader, UpdateChunk)
+RECORDS = (*LOGGED, Approve, RecoveryPiece, Presence, UpdateHeader, UpdateChunk, MaskingKey, Endorsement, SeedShares)
 OTHERS = (
     Invitation,
     LockedRound,
@@ -136,9 +140,21 @@ def build_values() -> dict[str, Any]:
     values["counted votes"] = chain.state.head.body.votes[0]
     values["block"] = chain.state.head
     values["state"] = chain.state.core
-    values |= build_reconfiguration() | build_joint_scoring()
+    values |= build_reconfiguration() | build_joint_scoring() | build_masking(chain)
     values["sync params of an adaptive chain"] = build_params("adaptive", majority_ratio_ppm=500_000).sync
     return values
+
+
+def build_masking(chain: Chain) -> dict[str, Any]:
+    """Give the records of secure aggregation. The stored chain ``masked`` has real ones."""
+    name, trainer, validator = chain.state.chain, chain.trainers[0], chain.validators[0]
+    items = ((digest("share"), digest("leaf")), ())
+    return {
+        "masked update header": chain.update(0, norm=0, masking=MaskedFields((digest("shares"),), (7, 2**64 - 1))),
+        "masking key": sign(MaskingKey(name, trainer.public_key, 3, identity("masking").public_key, 100), trainer),
+        "endorsement": sign(Endorsement(name, validator.public_key, 4, digest("list")), validator),
+        "seed shares": sign(SeedShares(name, validator.public_key, digest("list"), items), validator),
+    }
 
 
 def build_joint_scoring() -> dict[str, Any]:
@@ -227,7 +243,7 @@ def build_invalid() -> list[dict[str, str]]:
         ("invalid_type_without_a_body", "record", timeout[:1], "WIRE-3"),
         ("invalid_optional_marker_2", "record", batch[:no_report] + b"\x02" + batch[no_report + 1 :], "WIRE-4"),
         ("invalid_last_optional_marker_255", "Header", encode(values["header"])[:-1] + b"\xff", "WIRE-4"),
-        ("invalid_enum_code", "Decision", decision[:reason] + b"\x08" + decision[reason + 1 :], "WIRE-4"),
+        ("invalid_enum_code", "Decision", decision[:reason] + b"\x09" + decision[reason + 1 :], "WIRE-4"),
         ("invalid_utf_8", "UpdateHeader", update.replace(word, word[:4] + b"\xff\xfe\xfd\xfc\xfb"), "WIRE-4"),
         ("invalid_utf_8_overlong", "UpdateHeader", update.replace(word, word[:4] + b"\xc0\xafabc"), "WIRE-4"),
         ("invalid_utf_8_surrogate", "UpdateHeader", update.replace(word, word[:4] + b"\xed\xa0\x80ab"), "WIRE-4"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tools.dashboards.layout import (
+    CHAIN,
     HALF,
     PER_SECOND,
     SIXTH,
@@ -162,6 +163,11 @@ CONTRIBUTION = Row(
         "Epsilon spent by trainer",
         "Only with differential privacy. Grows with every update. A trainer stops when its budget is spent.",
         Query(chain_state(pick("flobc_trainer_epsilon"), "trainer"), "{{trainer}}"),
+    ),
+    Panel(
+        "Clipped values",
+        "Only with secure aggregation. Values per second that were too large for their range; it adapts in a round.",
+        Query(f"sum by ({CHAIN}) ({rate('flobc_clipped_values_total')})", "{{release}}"),
     ),
     Panel(
         "Trainers",

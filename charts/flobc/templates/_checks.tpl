@@ -80,6 +80,13 @@
 {{- if and $isBsp $isAlone $trainers (lt $trainers $minimum) -}}
 {{- fail (printf "chain.options has --min-updates %d, so the updates of %d trainers would close no round; run more trainers, or lower it to %d." $minimum $trainers $trainers) -}}
 {{- end -}}
+{{- if .Values.chain.secureAggregation -}}
+{{- if not .Values.genesis.create -}}
+{{- fail "chain.secureAggregation has no effect, because genesis.create is false; give --secure-aggregation to flobc ops genesis, and omit the value." -}}
+{{- else if or (gt $trainers 64) (and $isAlone $trainers (lt $trainers 3)) -}}
+{{- fail (printf "chain.secureAggregation needs 3 to 64 trainers, but the release has %d; choose another ratio, such as 3:4." $trainers) -}}
+{{- end -}}
+{{- end -}}
 {{- $timeout := include "flobc.roundTimeoutSeconds" . | int64 -}}
 {{- if and $timeout (ge (int64 .Values.trainers.minIntervalMs) (mul 1000 $timeout)) -}}
 {{- fail (printf "trainers.minIntervalMs is %d, so trainers would miss the round timeout of %d s; lower it, or raise --round-timeout in chain.options." (int64 .Values.trainers.minIntervalMs) $timeout) -}}

@@ -199,6 +199,9 @@ replicas: {{ $live.spec.replicas }}
 {{- $options = concat $options (list "--trainers" (.Values.genesis.founders | toString)) -}}
 {{- $options = concat $options (list "--validators" (include "flobc.validators" .)) -}}
 {{- $options = concat $options (list "--admission" .Values.genesis.admission) .Values.chain.options -}}
+{{- if .Values.chain.secureAggregation -}}
+{{- $options = append $options "--secure-aggregation" -}}
+{{- end -}}
 {{- toYaml $options -}}
 {{- end -}}
 

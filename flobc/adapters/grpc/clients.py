@@ -46,8 +46,9 @@ SEAL_BYTES = 168
 DECISION_BYTES = 133
 VOTE_BYTES = 41
 CODEC_AT = 82
-AFTER_CODEC_BYTES = 120
-"""Offset of the codec's name in an update header, and size of the fields after it. Only the name varies in size."""
+AFTER_CODEC_BYTES = 56
+"""Offset of the codec's name in an update header, and size of the fields from there to those of a masked update."""
+SIGNATURE_BYTES = 64
 EVIDENCE_BYTES = 2 * 32
 """Lower bound for the size of evidence. It consists of two records, and each contains a key."""
 
@@ -68,14 +69,17 @@ class _Walk:
         self.skip(4)
         return int.from_bytes(self._data[self._at - 4 : self._at], "big")
 
-    def skip_optional(self, size_bytes: int) -> None:
+    def is_present(self) -> bool:
+        """Read the marker of an optional value."""
         self.skip(1)
-        self.skip(size_bytes if self._data[self._at - 1] else 0)
+        return bool(self._data[self._at - 1])
+
+    def skip_optional(self, size_bytes: int) -> None:
+        self.skip(size_bytes if self.is_present() else 0)
 
     def skip_configuration(self) -> None:
         """Skip an optional configuration. It is safe to decode, because its only list has items of 32 bytes."""
-        self.skip(1)
-        if self._data[self._at - 1]:
+        if self.is_present():
             try:
                 self._at = find_end(Configuration, self._data, self._at)
             except RemoteProtocolError as error:
@@ -98,6 +102,7 @@ def require_block_layout(data: bytes) -> None:
     walk.skip(walk.count() * DIGEST_BYTES)
     walk.skip_optional(DIGEST_BYTES)  # the residual
     walk.skip_optional(DIGEST_BYTES)  # the step
+    walk.skip_optional(DIGEST_BYTES)  # what opened a masked sum
     walk.skip(walk.count() * DIGEST_BYTES)  # the validators
     walk.skip(8)
     walk.skip_configuration()
@@ -110,6 +115,10 @@ def require_block_layout(data: bytes) -> None:
             walk.skip(CODEC_AT)
             walk.skip(walk.count())
             walk.skip(AFTER_CODEC_BYTES)
+            if walk.is_present():
+                walk.skip(walk.count() * DIGEST_BYTES)  # the share digests
+                walk.skip(walk.count() * 8)  # the peaks
+            walk.skip(SIGNATURE_BYTES)
     votes = walk.count() if headers == decisions else -1
     counted = int.from_bytes(data[NUM_DECISIONS_AT : NUM_DECISIONS_AT + 4], "big")
     if headers != decisions or votes != decisions or decisions not in (0, counted):

@@ -156,6 +156,7 @@ LEARNING = (
     ),
     Metric("flobc_update_received_bytes_total", "Bytes of the complete payloads that a validator has received."),
     Metric("flobc_updates_published_total", "Published updates that Kafka has acknowledged."),
+    Metric("flobc_clipped_values_total", "Values of a trainer's updates that secure aggregation had to clip."),
 )
 GRPC = (
     Metric("flobc_grpc_requests_total", "Calls that ended, by status code.", ("method", "code")),

@@ -160,6 +160,7 @@ def describe_chain(
         "trust": params.trust.policy,
         "aggregator": params.aggregation.rule,
         "codec": params.codec,
+        "secure_aggregation": params.secure_aggregation,
         "scoring": params.scoring.mode,
         **({"lone_validator": params.scoring.lone_validator_ppm / PPM} if params.scoring.mode == "joint" else {}),
         "score_metric": params.scoring.metric,

@@ -236,5 +236,6 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
         ),
         ("models", models if full else f"{models}; to recompute them, run flobc verify --full"),
         ("records", describe_rejected(report.rejected_records)),
+        ("updates", report.readers),
         *([] if report.epsilon is None else [("privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}")]),
     )

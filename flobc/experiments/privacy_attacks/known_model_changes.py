@@ -11,12 +11,13 @@ from numpy.typing import NDArray
 
 from flobc.errors import DataError, NotFoundError, PayloadFault
 from flobc.experiments.privacy_attacks.base import ObservedChange
+from flobc.experiments.privacy_attacks.mask_removal import remove_masks
 from flobc.experiments.privacy_attacks.threat_models import PartyView
 from flobc.frameworks.pytorch.batches import count_steps
 from flobc.node.aggregation import UpdateEngine, build_optimizer
 from flobc.numerics.codecs.chunking import decode_update
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import UpdateHeader
@@ -38,17 +39,20 @@ class PublicRound:
     """The last round of a chain: its block, the model before it, and this model plus the round's aggregate.
 
     Everybody can compute them. A server optimiser hides nothing, because its moments follow from the public models.
-    With the codec ``sparse``, steps are rounded, and so the aggregate is an estimate.
+    With the codec ``sparse``, steps are rounded, and so the aggregate is an estimate. ``opened`` is the state in
+    which the round began.
     """
 
     block: Block
     before: Vector
     after: Vector
+    opened: ChainState
 
 
 def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[[bytes], Vector | None]) -> PublicRound:
     """Read the last round from the log. **Raises** DataError if there is no block or no model."""
-    steps = [step for step in fold_log(build_initial_state(genesis), log) if step.committed is not None]
+    initial = build_initial_state(genesis)
+    steps = [step for step in fold_log(initial, log) if step.committed is not None]
     missing = DataError("Leakage is measured in a chain's last round, but this chain has no block or lacks its models.")
     if not steps:
         raise missing
@@ -72,7 +76,7 @@ def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[
             change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
         trained = genesis.model.count("train")
         after = np.concatenate([(before + change)[:trained], after[trained:]], dtype=np.float32)
-    return PublicRound(block, before, after)
+    return PublicRound(block, before, after, steps[-2].after if steps[1:] else initial)
 
 
 def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray[np.float64]:
@@ -117,7 +121,7 @@ def list_changes(
     rest = last.after - last.before
     hidden = []
     for decision, header in zip(last.block.body.decisions, last.block.body.headers, strict=True):
-        update = _read_update(engine, holdings, decision.update)
+        update = _read_update(engine, holdings, decision.update, last.opened)
         if update is None:
             hidden += [header] if decision.update in weights else []
             continue
@@ -130,11 +134,13 @@ def list_changes(
     return known
 
 
-def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes) -> Vector | None:
+def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opened: ChainState) -> Vector | None:
     payload = holdings.payloads.get(update)
     genesis = engine.genesis
     if payload is None:
         return None
+    if genesis.params.secure_aggregation:
+        return remove_masks(opened, holdings.masking_keys, payload)
     try:
         return decode_update(engine.read(payload), engine.layout, engine.steps.codec, genesis.model.chunk_size).update
     except (NotFoundError, PayloadFault):

@@ -7,18 +7,20 @@ topic, a key) and opens it as this party would. Whether an update is readable is
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
+from flobc.node.masked_updates import derive_masking_key
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.stores import Payload
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
-from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.quorum import get_fault_tolerance, get_quorum
+from flobc.simulation.trainers import FIRST_ENTROPY
 
 
 @dataclass(frozen=True)
@@ -40,12 +42,14 @@ class ObservedChain:
 class PartyView:
     """What one party holds: the log, payloads by update id, and a reader with this party's keys and secrets.
 
-    Everybody can also get the models, because ledgers give them to anyone who asks.
+    ``masking_keys`` are its private keys of secure aggregation, by member. Everybody can also get the models, because
+    ledgers give them to anyone who asks.
     """
 
     log: Iterable[bytes]
     payloads: Mapping[bytes, Payload]
     reader: PayloadReader
+    masking_keys: Mapping[bytes, Identity] = field(default_factory=dict)
 
 
 def view_from_export(chain: ObservedChain, *, readable: bool = False) -> PartyView:
@@ -84,7 +88,11 @@ def view_from_topics(
             whole = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
             if whole is not None:
                 payloads[compute_update_id(whole.header)] = whole
-    return PartyView(tuple(reader.records()), payloads, PayloadReader(reader.genesis, keys, secrets))
+    return PartyView(tuple(reader.records()), payloads, PayloadReader(reader.genesis, keys, secrets), _derive(keys))
+
+
+def _derive(members: Iterable[Identity]) -> dict[bytes, Identity]:
+    return {member.public_key: derive_masking_key(member, FIRST_ENTROPY) for member in members}
 
 
 def view_from_trainer(chain: ObservedChain) -> PartyView:
@@ -95,7 +103,7 @@ def view_from_trainer(chain: ObservedChain) -> PartyView:
         is_own = payload.header.trainer == chain.prepared.trainers[-1].public_key
         if is_own and chain.prepared.genesis.params.payloads != "open":
             own[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
-    return view_from_topics(chain, secrets=own)
+    return replace(view_from_topics(chain, secrets=own), masking_keys=_derive(chain.prepared.trainers[-1:]))
 
 
 def view_from_validators(chain: ObservedChain) -> PartyView:
@@ -104,12 +112,19 @@ def view_from_validators(chain: ObservedChain) -> PartyView:
     return view_from_topics(chain, validators[: max(1, get_fault_tolerance(len(validators)))])
 
 
+def view_from_quorum(chain: ObservedChain) -> PartyView:
+    """Return what a quorum of validators holds together. No protection is meant to withstand it."""
+    validators = chain.prepared.validators
+    return view_from_topics(chain, validators[: get_quorum(len(validators))])
+
+
 POSITIONS: dict[str, Callable[[ObservedChain], PartyView]] = {
     "outsider": view_from_export,
     "kafka_host": view_from_topics,
     "trainer": view_from_trainer,
     "validator": lambda chain: view_from_topics(chain, chain.prepared.validators[:1]),
     "validators": view_from_validators,
+    "quorum": view_from_quorum,
     "auditor": lambda chain: view_from_export(chain, readable=True),
 }
 """All positions by name."""

@@ -4,9 +4,11 @@
 import { sha256 } from "./vendor/noble-hashes/sha2.js";
 import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils.js";
 
-const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguration"];
+const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguration", "keys"];
 
-const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop", "too few"];
+const REASONS = [
+  "accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop", "too few", "not unmasked",
+];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
 const TREATMENTS = [
   "unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long", "undisclosed",
@@ -15,6 +17,7 @@ const TREATMENTS = [
 const BY_REASON = [
   null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
   "rejected for low trust", "left out by the backstop", "left out, because too few updates were usable",
+  "left out, because the round's sum could not be unmasked",
 ];
 const BY_TREATMENT = [
   "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
@@ -26,7 +29,7 @@ const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
 export const isScored = ({ reason }) => !["fault", "superseded", "duplicate"].includes(REASONS[reason]);
 
 export function describeOutcome({ reason, fault, treatment }) {
-  const isHeldBack = ["backstop", "too few"].includes(REASONS[reason]);
+  const isHeldBack = ["backstop", "too few", "not unmasked"].includes(REASONS[reason]);
   if (isHeldBack || treatment === "left out" || treatment === "too long") return "left out";
   return REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason];
 }
@@ -70,6 +73,7 @@ export function readHeader(hex) {
     backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(),
     rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
     residual: reader.u8() ? reader.digest() : null, model_step: reader.u8() ? reader.digest() : "none",
+    unmasking: reader.u8() ? reader.digest() : null,
     validators: reader.digests(), configured_at: reader.u64(), next_validators: reader.u8() ? reader.digests() : null,
   };
   return header.next_validators === null ? reader.end(header) : header; // the next params follow; pages show none

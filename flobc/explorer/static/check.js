@@ -94,7 +94,7 @@ function checkVotes(hex, decision, header) {
   const votes = readVotes(hex);
   const shown = Array.from(document.querySelectorAll("[data-vote]"), (row) => row.dataset.vote);
   require(votes.map((vote) => `${vote.validator}:${vote.score}`).join() === shown.join(), "this page shows other votes");
-  if (header.passes_root !== computeRoot([]) && isScored(decision)) {
+  if (header.passes_root !== computeRoot([]) && header.unmasking === null && isScored(decision)) {
     // joint scoring takes the highest vote that more than a third of the validators reach (JOINT-10)
     const doubted = Math.floor(header.validators.length / 3);
     const ranked = votes.map((vote) => vote.score).sort((a, b) => b - a);

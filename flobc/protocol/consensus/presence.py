@@ -97,7 +97,8 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
     view = state.round_view
     trainers = dict(core.trainers)
     # Without a target, every round lasts until its deadline, and no trainer has caused this.
-    if closing is Closing.DEADLINE and get_target(sync, view) is not None:
+    is_at_deadline = closing is Closing.DEADLINE or (closing is Closing.KEYS and core.step > 0)
+    if is_at_deadline and get_target(sync, view) is not None:
         for key in sorted(set(view.active) - set(view.decided_trainers)):
             entry = replace(trainers[key], absent_height=core.height, presence_height=core.height + 1)
             status = Status.OVERDUE if may_return(sync, entry, core.height + 1) else Status.MISSING

@@ -32,6 +32,7 @@ from flobc.protocol.genesis import (
     validate_agreements,
     validate_codec,
     validate_keys,
+    validate_secure_aggregation,
     validate_validators,
 )
 from flobc.protocol.messages import Approve
@@ -49,6 +50,7 @@ def _list_fixed_params(params: ChainParams) -> dict[str, object]:
     return {
         "codec": params.codec,
         "density": params.density_shift,
+        "secure aggregation": params.secure_aggregation,
         "encryption": params.payloads,
         "differential privacy": params.privacy,
         "score scale": params.scoring.probe_shift,
@@ -85,6 +87,9 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
             "The plan keeps so many convicted validators, whose votes do not count, that the others are no quorum; "
             "remove them, or add validators."
         )
+    if params.secure_aggregation and params.sync.min_updates < state.params.sync.min_updates:
+        raise UsageError("Trainers rely on the number of updates in each sum, so no plan can lower --min-updates.")
+    validate_secure_aggregation(params, len(plan.configuration.validators))
     validate_admission(params, len(trainers))
     validate_parameters(params)
     validate_codec(params)

@@ -9,7 +9,7 @@ every update on which a quorum has voted is decided, in this order:
 - Trainers that missed the deadline become overdue (``presence.py``).
 - The weights of accepted updates are computed from the trust *before* this round (``update_weights.py``).
 - If the chain scores updates jointly, validators now assess them together (``scoring_phase.py``). This takes more
-  records.
+  records. With secure aggregation they assess only the model, after opening the updates' sum (``unmasking.py``).
 - The trust policy rewards and penalises trainers, which gives the trust for the next round (``trust_credit.py``).
 - If a plan is due, the block carries it out (``reconfiguration.py``).
 - If only some trainers take part in each round, those of the next round are drawn (``trainer_sampling.py``).
@@ -37,8 +37,10 @@ from flobc.protocol.blocks import (
     Reason,
     compute_evidence_root,
     compute_passes_root,
+    compute_unmasking_digest,
 )
 from flobc.protocol.chain_metric import combine_metric
+from flobc.protocol.consensus.cohorts import draw_cohort, needs_new_cohort
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
@@ -49,12 +51,14 @@ from flobc.protocol.consensus.state import (
     CoreState,
     KnownHeader,
     PendingUpdate,
+    ScoringRound,
     get_active_trainers,
     is_decided,
 )
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
+from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
 from flobc.protocol.consensus.update_weights import clip, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
@@ -72,11 +76,8 @@ def close_if_due(state: ChainState) -> ChainState:
     if state.closed is not None:
         return state
     if state.scoring is not None:
-        state, is_final = end_pass_if_due(state, state.scoring)
-        if not is_final or (scoring := state.scoring) is None:
-            return state
-        return _close(state, scoring.closing, scoring.body, find_evidence(state, scoring), scoring.current.backstop)
-    reason = decide(state.params.sync, state.round_view)
+        return _end_scoring_if_due(state, state.scoring)
+    reason = "keys" if needs_new_cohort(state) else decide(state.params.sync, state.round_view)
     if reason is None:
         # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
         is_stuck = state.core.step > 0 and state.round_view.decided_updates < state.params.sync.min_updates
@@ -88,11 +89,25 @@ def close_if_due(state: ChainState) -> ChainState:
     closing = Closing[reason.upper()]
     body = _decide_updates(state)
     state = update_statuses(state, closing, body.decisions)
+    if state.core.cohort is not None:
+        scoring = start_unmasking(state, state.core.cohort, body, closing)
+        return _end_scoring_if_due(replace(state, scoring=scoring), scoring)
     mode = state.params.scoring.mode
     if mode == "joint" and any(item.reason is Reason.ACCEPTED for item in body.decisions):
         return replace(state, scoring=start_scoring(state, body, closing))
     body = weigh(state, body)
     return _close(state, closing, body if mode == "alone" else clip(state, body), {}, Backstop.NONE)
+
+
+def _end_scoring_if_due(state: ChainState, scoring: ScoringRound) -> ChainState:
+    if (masked := scoring.masked) is not None:
+        if can_open(state, scoring, masked):
+            return state
+        return _close(state, scoring.closing, leave_masked(state, scoring, masked), {}, Backstop.NONE)
+    state, is_final = end_pass_if_due(state, scoring)
+    if not is_final or (final := state.scoring) is None:
+        return state
+    return _close(state, final.closing, final.body, find_evidence(state, final), final.current.backstop)
 
 
 def _close_empty(state: ChainState, closing: Closing) -> ChainState:
@@ -331,7 +346,7 @@ def _close(
     next_core = update_recipients(state, next_core, in_force.validators)
     seed = None if closing is Closing.DEADLINE and not decisions else core.log_digest  # SYNC-19
     samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed)
-    next_core = replace(next_core, samples=samples)
+    next_core = draw_cohort(replace(next_core, samples=samples), in_force, body)
     template = Header(
         chain=state.chain,
         height=core.height + 1,
@@ -349,6 +364,7 @@ def _close(
         metric=_combine_metric(state),
         backstop=backstop,
         passes_root=compute_passes_root(body.passes),
+        unmasking=compute_unmasking_digest(body),
         validators=state.validators,
         configured_at=state.configured_at,
         next_configuration=next_configuration,

@@ -38,6 +38,8 @@ from flobc.protocol.trust_policies import is_distrusted
 
 GRACE_DIVISOR = 10
 """After a quorum has assessed, a pass waits for the other validators for one of so many parts of a round timeout."""
+UNMASKING_STEP = 2**32 - 2
+"""The step that Timeouts name while a round waits for the seeds of its masked updates (MASK-11)."""
 
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
@@ -50,10 +52,10 @@ def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRou
         for item in clip(state, body).decisions
     ]
     updates = weigh(state, set_decisions(body, decisions))
-    return ScoringRound(state.core.height + 1, state.params, closing, updates, *_plan_pass(state, updates))
+    return ScoringRound(state.core.height + 1, state.params, closing, updates, *plan_pass(state, updates))
 
 
-def _plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
+def plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
     """Return the weighed body with the step that the backoff allows, and the pass that assesses it (JOINT-9)."""
     backoff = state.core.backoff
     weights = tuple(item.weight for item in body.decisions)
@@ -77,6 +79,8 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
     scoring = state.scoring
     key = assessment.validator
     measured = assessment.measurement
+    if scoring is not None and scoring.masked is not None:
+        raise RemoteProtocolError("MASK-11", "an assessment of an open sum", "one before the seeds are known")
     if scoring is None or (assessment.height, assessment.number) != (scoring.height, scoring.number):
         running = "none" if scoring is None else f"height {scoring.height}, pass {scoring.number}"
         actual = f"height {assessment.height}, pass {assessment.number}"
@@ -87,7 +91,7 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
     counts = (len(measured.scores), len(measured.novelties))
     if counts != (count, count):
         raise RemoteProtocolError("JOINT-4", f"{count} scores and as many novelties", str(counts))
-    if max(map(abs, measured.scores + measured.novelties)) > SCORE_ONE:
+    if max(map(abs, measured.scores + measured.novelties), default=0) > SCORE_ONE:
         raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{SCORE_ONE}", "a larger one")
     if not all(map(is_finite, (measured.parent, measured.model, measured.constant))):
         raise RemoteProtocolError("JOINT-4", "finite losses", "one that is not finite")
@@ -97,6 +101,8 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
 
 def get_timer_step(state: ChainState, scoring: ScoringRound) -> int | None:
     """Return the step that Timeouts for the current pass name, or None if no timer runs yet (JOINT-5)."""
+    if scoring.masked is not None:
+        return UNMASKING_STEP
     return state.core.step + 1 + scoring.number if len(scoring.current.measurements) >= state.quorum else None
 
 
@@ -137,7 +143,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, shortest))
         if len(passes) < MAX_PASSES:
-            planned, following = _plan_pass(state, replace(scoring.updates, passes=passes))
+            planned, following = plan_pass(state, replace(scoring.updates, passes=passes))
             return replace(state, scoring=replace(scoring, body=planned, current=following, timeouts=())), False
     body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
@@ -159,6 +165,10 @@ def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> b
     has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
     if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_MARGINS):
         return True
+    # A 32nd of garbage often stays within the limit, and no score would ever remove its sender (MASK-14).
+    is_unscored_rest = state.params.secure_aggregation and done.backstop is Backstop.SHORT_STEP
+    if is_unscored_rest and has_risen(params, done.measurements, count_doubted(len(state.validators))):
+        return True
     has_statistics = state.genesis.model.count("train") < state.genesis.model.size
     return is_regression(
         params, recent, done.measurements, count_doubted(len(state.validators)), has_statistics=has_statistics
@@ -172,7 +182,8 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
 def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     """Return the sum of the evidence in a finished round's passes, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
-    indices = updates.scored
+    if not (indices := updates.scored):
+        return {}
     decisions = [updates.decisions[index] for index in indices]
     norms = [updates.headers[index].norm for index in indices]
     lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]

@@ -44,6 +44,7 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
 from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
+from flobc.protocol.masking import Cohort, build_first_cohort
 from flobc.protocol.messages import (
     BaseReport,
     Evidence,
@@ -115,6 +116,15 @@ class ReadingKeyEntry:
 
 
 @dataclasses.dataclass(frozen=True)
+class MaskingKeyEntry:
+    """A member's newest masking key, with the height and the claim of examples in its announcement (MASK-2)."""
+
+    key: Key
+    height: U64
+    num_examples: U64
+
+
+@dataclasses.dataclass(frozen=True)
 class ForgetEntry:
     """A member's newest request to forget updates whose base is lower than ``before``."""
 
@@ -174,6 +184,9 @@ class CoreState:
     - ``absent``: the validators for which no pass waits (JOINT-5).
     - ``previous_model``: the model from which the last closed round started (JOINT-3).
 
+    With secure aggregation, ``masking_keys`` has each member's newest key, and ``cohort`` is that of the last closed
+    round's block (MASK-3). On other chains, ``cohort`` is None.
+
     The other fields serve reconfiguration:
 
     - ``approvals``, ``scheduled``: each validator's newest approval, and the plan that a quorum approves.
@@ -218,6 +231,25 @@ class CoreState:
     forgotten_before: U64 = 0
     samples: dict[U64, tuple[Key, ...]] = dataclasses.field(default_factory=dict)
     grace_timeouts: tuple[Key, ...] = ()
+    masking_keys: dict[Key, MaskingKeyEntry] = dataclasses.field(default_factory=dict)
+    cohort: Cohort | None = None
+
+
+@dataclasses.dataclass(frozen=True)
+class MaskedList:
+    """The masked updates whose sum a round is about to open (MASK-8..MASK-11).
+
+    ``headers`` are in ascending order of trainer, and ``divisor`` is the D of MASK-8. ``shares`` has the items of each
+    validator's SeedShares, in the order of the log. ``has_false_seeds`` is set if they did not remove the masks.
+    """
+
+    cohort: Cohort
+    headers: dict[bytes, UpdateHeader]
+    digest: bytes
+    divisor: int
+    endorsers: tuple[bytes, ...] = ()
+    shares: dict[bytes, tuple[tuple[bytes, ...], ...]] = dataclasses.field(default_factory=dict)
+    has_false_seeds: bool = False
 
 
 @dataclasses.dataclass(frozen=True)
@@ -226,7 +258,7 @@ class ScoringRound:
 
     ``updates`` is the body with the weights and clips of a full step. ``body`` is the block's body as the ``current``
     pass assumes it, with the passes that have ended. ``timeouts`` are the validators that no longer wait for missing
-    assessments.
+    assessments. While ``masked`` is set, the sum of the updates is not open, and the first pass has not begun.
     """
 
     height: int
@@ -236,6 +268,7 @@ class ScoringRound:
     body: Body
     current: ScoringPass
     timeouts: tuple[bytes, ...] = ()
+    masked: MaskedList | None = None
 
     @property
     def number(self) -> int:
@@ -440,7 +473,11 @@ def _get_awaited_trainers(state: ChainState, decided: set[bytes]) -> tuple[bytes
     """
     trainers = state.core.trainers
     expected = get_active_trainers(state)
-    if state.core.height not in state.core.samples:
+    if (cohort := state.core.cohort) is not None:  # MASK-3
+        keys = state.core.masking_keys
+        members = cohort.trainers.items()
+        expected = tuple(key for key, own in members if key in decided or own.masking_key == keys[key].key)
+    elif state.core.height not in state.core.samples:
         # Under bsp, a slow trainer could never become active again if no round waited for its first update.
         returned = [key for key, entry in trainers.items() if entry.returns and is_available(state.params, entry)]
         expected = tuple(sorted({*expected, *returned})) if returned else expected
@@ -493,6 +530,7 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         norm_bounds={0: genesis.params.aggregation.norm_cap},
         recipients={0: genesis.validators},
         samples=draw_next_sample(genesis.params, trainers, {}, 0, chain),
+        cohort=build_first_cohort(genesis.model) if genesis.params.secure_aggregation else None,
     )
     header = Header(
         chain=chain,

@@ -11,6 +11,7 @@ A round has up to four phases:
 - *Open*: validators' votes and reports are collected. After each record the sync policy decides whether the round is
   over.
 - *Scoring*, if the chain scores updates jointly: the round's updates are fixed, and validators assess them together.
+  With secure aggregation, they first open the updates' sum, and then assess the model.
 - *Closed*: the decisions are fixed, and so is the block except for the result of aggregating: the model, the state of
   the server optimiser and each update's share. Validators aggregate and publish their results. When a quorum agrees on
   one result, the header is *locked*.
@@ -35,6 +36,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.certificates import add_if_reconfiguration
 from flobc.protocol.consensus.access_grants import apply_grant
+from flobc.protocol.consensus.cohorts import apply_masking_key
 from flobc.protocol.consensus.erasure import apply_forget, apply_forgotten
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, apply_join
 from flobc.protocol.consensus.key_rotation import apply_reading_key
@@ -44,21 +46,25 @@ from flobc.protocol.consensus.reconfiguration import apply_approve
 from flobc.protocol.consensus.round_decisions import close_if_due
 from flobc.protocol.consensus.scoring_phase import apply_assessment, apply_scoring_timeout
 from flobc.protocol.consensus.state import ChainState, ClosedRound
+from flobc.protocol.consensus.unmasking import apply_endorsement, apply_seed_shares
 from flobc.protocol.consensus.voting import apply_vote_batch
 from flobc.protocol.messages import (
     Approve,
     Assessment,
+    Endorsement,
     Evidence,
     Forget,
     Forgotten,
     Grant,
     Join,
     LogRecord,
+    MaskingKey,
     Presence,
     ReadingKey,
     Ready,
     RecoveryPiece,
     Seal,
+    SeedShares,
     Signed,
     Timeout,
     UpdateChunk,
@@ -231,7 +237,7 @@ def _validate_sender(state: ChainState, record: LogRecord) -> None:
         raise RemoteProtocolError("WIRE-9", f"chain {state.chain.hex()[:12]}", record.chain.hex()[:12])
     is_allowed = (
         record.sender in state.validators
-        or isinstance(record, Join | Presence | Forget | RecoveryPiece)
+        or isinstance(record, Join | Presence | MaskingKey | Forget | RecoveryPiece)
         or (isinstance(record, Approve | ReadingKey) and record.sender in state.incoming)
     )
     if not is_allowed:
@@ -308,5 +314,8 @@ TRANSITIONS: Mapping[type[Any], Transition] = {
     Grant: Transition(apply_grant),
     Approve: Transition(apply_approve, ((Phase.OPEN, Phase.CLOSED),)),
     RecoveryPiece: Transition(apply_recovery_piece, ((Phase.OPEN, Phase.CLOSED),)),
+    MaskingKey: Transition(apply_masking_key, _FROM_OPEN),
+    Endorsement: Transition(apply_endorsement),
+    SeedShares: Transition(apply_seed_shares, ((Phase.SCORING, Phase.CLOSED),)),
 }
 """What each kind of record in the log does. A record can also leave the phase unchanged."""

@@ -29,7 +29,8 @@ from flobc.protocol.consensus.trainer_sampling import is_in_sample
 from flobc.protocol.genesis import MAX_VALIDATORS, SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
 from flobc.protocol.parameter_fields import count_keys_bytes
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import MAX_MASKING_TRAINERS, MAX_MASKING_VALIDATORS, ChainParams
+from flobc.protocol.secret_sharing import SCALAR_BYTES
 from flobc.protocol.sync_schemes import is_k_allowed
 
 MAX_CHUNK_EXTRA_BYTES = 8
@@ -37,17 +38,23 @@ MAX_CHUNK_EXTRA_BYTES = 8
 
 
 def count_payload_chunks(genesis: Genesis) -> int:
-    """Return how many chunks the payload of each update has (ROUND-2, PRIV-1)."""
-    return genesis.model.num_chunks + (genesis.params.payloads == "encrypted")
+    """Return how many chunks the payload of each update has (ROUND-2, PRIV-1, MASK-7)."""
+    return genesis.model.num_chunks + bool(_count_box_bytes(genesis.params))
+
+
+def _count_box_bytes(params: ChainParams) -> int:
+    """Return the largest size of the chunk with the validators' boxes, or 0 if payloads have none."""
+    if params.secure_aggregation:
+        return SCALAR_BYTES * MAX_MASKING_TRAINERS * MAX_MASKING_VALIDATORS
+    # While a plan replaces all validators, an update has boxes for the old and the new ones.
+    return count_keys_bytes(2 * MAX_VALIDATORS) if params.payloads == "encrypted" else 0
 
 
 def count_payload_bytes(genesis: Genesis) -> int:
     """Return the size of the largest possible payload (ROUND-2, PRIV-1)."""
-    # While a plan replaces all validators, an update has boxes for the old and the new ones.
-    keys_bytes = count_keys_bytes(2 * MAX_VALIDATORS) if genesis.params.payloads == "encrypted" else 0
     trained = genesis.model.count("train")
     numbers_bytes = count_trained_bytes(genesis.params, trained) + 4 * (genesis.model.size - trained)
-    return numbers_bytes + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + keys_bytes
+    return numbers_bytes + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + _count_box_bytes(genesis.params)
 
 
 def count_trained_bytes(params: ChainParams, trained: int) -> int:
@@ -70,15 +77,28 @@ def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:
         and (header.codec, header.num_chunks) == (params.codec, count_payload_chunks(state.genesis))
         and header.size_bytes <= count_payload_bytes(state.genesis)
         and header.num_examples >= 1
+        and _has_masked_form(state, header)
         and verify_header(header)
     )
+
+
+def _has_masked_form(state: ChainState, header: UpdateHeader) -> bool:
+    """Return whether a header is that of a masked update exactly if the chain has secure aggregation (MASK-7)."""
+    cohort = state.core.cohort
+    fields = header.masking
+    if cohort is None or fields is None:
+        return cohort is None and fields is None
+    has_peaks = len(fields.peaks) == len(cohort.exponents) + 1
+    return has_peaks and len(fields.share_digests) <= MAX_MASKING_VALIDATORS and not header.norm
 
 
 def is_base_open(state: ChainState, trainer: bytes, base_height: int) -> bool:
     """Return whether the trainer is admitted and drawn, and may still publish updates from this base (ROUND-3)."""
     entry = state.core.trainers.get(trainer)
     is_newer = entry is not None and base_height > entry.last_used_base
-    return is_newer and is_in_window(state, base_height) and is_in_sample(state.core.samples, trainer, base_height)
+    cohort = state.core.cohort
+    is_drawn = is_in_sample(state.core.samples, trainer, base_height) if cohort is None else trainer in cohort.trainers
+    return is_newer and is_in_window(state, base_height) and is_drawn
 
 
 def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...]) -> ChainState:

@@ -9,21 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from flobc.protocol.blocks import Header
-from flobc.protocol.consensus.state import ClosedRound, ScoringRound
+from flobc.protocol.consensus.state import ClosedRound, MaskedList, ScoringRound
 from flobc.protocol.messages import (
-    Approve,
-    Assessment,
     BaseReport,
-    Evidence,
-    Forgotten,
-    Join,
-    Presence,
-    ReadingKey,
-    Ready,
-    Seal,
-    Timeout,
+    LogRecord,
     UpdateHeader,
-    VoteBatch,
 )
 from flobc.protocol.params import ScoringParams
 
@@ -90,6 +80,15 @@ class Assess:
 
 
 @dataclass(frozen=True)
+class OpenBoxes:
+    """Take this validator's shares from the payloads of a certified list (MASK-10). ``base`` is the head's digest."""
+
+    chain: bytes
+    base: bytes
+    masked: MaskedList
+
+
+@dataclass(frozen=True)
 class Aggregate:
     """Compute the model of a closed round."""
 
@@ -117,12 +116,10 @@ class Publish:
     """Sign this record and append it to the log.
 
     A ``Seal`` is stored durably before it is sent (ROUND-15). A ``ReadingKey`` has no key yet: a new key is created and
-    stored durably first (PRIV-7). A ``Presence`` already has its trainer's signature (SYNC-26).
+    stored durably first (PRIV-7). What a validator relays already has its trainer's signature (SYNC-26, MASK-2).
     """
 
-    message: (
-        VoteBatch | Assessment | Timeout | Ready | Seal | Evidence | Join | Presence | ReadingKey | Forgotten | Approve
-    )
+    message: LogRecord
 
 
-Duty = Train | EvaluateBase | ScoreUpdate | Assess | Aggregate | RunTimer | ForgetUpdates | Publish
+Duty = Train | EvaluateBase | ScoreUpdate | Assess | OpenBoxes | Aggregate | RunTimer | ForgetUpdates | Publish

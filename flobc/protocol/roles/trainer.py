@@ -11,6 +11,7 @@ from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
+from flobc.protocol.roles.masking_duties import find_announcement, may_mask
 from flobc.protocol.sync_schemes import is_k_allowed
 
 
@@ -19,12 +20,15 @@ class TrainerRole:
     """What a trainer remembers.
 
     ``signed`` is the highest (base height, k) for which it ever signed a header, and ``updates`` its number of updates.
+    With secure aggregation, ``masking_key`` is the public key of its process, and ``examples`` its claim (MASK-2).
     """
 
     key: bytes
     join: Join | None = None
     signed: tuple[int, int] = (-1, 0)
     updates: int = 0
+    masking_key: bytes = b""
+    examples: int = 0
 
 
 def on_published(role: TrainerRole, header: UpdateHeader) -> TrainerRole:
@@ -83,8 +87,10 @@ def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
     the trainer waits, because the ledger has lost its data and is still catching up (ROUND-2).
     """
     entry = state.core.trainers.get(role.key)
-    if entry is None:
-        return (Publish(role.join),) if role.join is not None else ()
+    if entry is None or (state.params.secure_aggregation and not may_mask(state, role.key, role.masking_key)):
+        # A newcomer announces its key at once, because the block that shows its admission may need this key.
+        announcement = find_announcement(state, role.key, role.masking_key, role.examples)
+        return tuple(Publish(item) for item in (role.join if entry is None else None, announcement) if item is not None)
     base = state.height
     signed_base, signed_k = role.signed
     if base <= entry.last_used_base or base < signed_base or not is_in_sample(state.core.samples, role.key, base):

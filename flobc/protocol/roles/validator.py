@@ -64,6 +64,7 @@ from flobc.protocol.roles.duty_types import (
     RunTimer,
     ScoreUpdate,
 )
+from flobc.protocol.roles.masking_duties import MaskingRole, get_masking_duties
 from flobc.protocol.roles.reading_key_duties import get_reading_duties
 from flobc.protocol.sync_schemes import decide, get_target, get_timer_ms, is_base_allowed
 
@@ -93,6 +94,7 @@ class ValidatorRole:
       validator reads with its signing key only (PRIV-7).
     - ``forgotten``: the number up to which it has carried out requests to forget updates (PRIV-10).
     - ``presences``: each trainer's newest Presence, which the log may still need (SYNC-26).
+    - ``masking``: what it remembers for secure aggregation.
     """
 
     key: bytes
@@ -110,6 +112,7 @@ class ValidatorRole:
     reading_key: bytes | None = None
     forgotten: int = 0
     presences: dict[bytes, Presence] = field(default_factory=dict)
+    masking: MaskingRole = field(default_factory=MaskingRole)
 
 
 def is_wanted(state: ChainState, header: UpdateHeader) -> bool:
@@ -286,6 +289,7 @@ def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     duties: list[Duty] = []
     if _may_vote(role, state):
         duties += [Publish(item) for _, item in sorted(role.evidence.items()) if _is_evidence_due(state, item)]
+        duties += get_masking_duties(role.masking, state, role.key)
     if role.key in state.validators:
         if state.scoring is not None:
             duties += _get_assessing_duties(role, state, state.scoring)
@@ -479,7 +483,7 @@ def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
 
 
 def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: ScoringRound) -> list[Duty]:
-    if role.key in scoring.current.measurements or role.key in state.core.muted:
+    if scoring.masked is not None or role.key in scoring.current.measurements or role.key in state.core.muted:
         return []
     measurement = role.measurements.get((scoring.height, scoring.number))
     if measurement is None:
@@ -522,7 +526,8 @@ def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
         if role.key in counted or role.key in state.core.muted:
             return []
         return [Publish(Timeout(state.chain, role.key, height, step))]
-    duration_ms = (
-        get_timer_ms(sync, state.round_view) if scoring is None else -(-sync.round_timeout_ms // GRACE_DIVISOR)
-    )
+    if scoring is None:
+        duration_ms = get_timer_ms(sync, state.round_view)
+    else:
+        duration_ms = -(-sync.round_timeout_ms // GRACE_DIVISOR) if scoring.masked is None else sync.round_timeout_ms
     return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]

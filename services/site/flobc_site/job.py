@@ -239,11 +239,12 @@ class Job:
         return counted.model_copy(update={"validated": patients, "sampled_classes": classes})
 
     def _open_task(self, part: str, role: str) -> Task:
-        set_device(self.plan.choose_hardware("trainer")["FLOBC_DEVICE"])
+        hardware = self.plan.choose_hardware(role)
+        set_device(hardware["FLOBC_DEVICE"])
         task = get_agreed_task(self._genesis.task, self._genesis.code)
         if has_capability(task, DataDependentTask):
             task.describe_with(find_source(self.find_data(part), self._proposal.seed))
-        assign_node(task, role, 0, self.plan.choose_hardware(role)["FLOBC_LAUNCHER"])
+        assign_node(task, role, 0, hardware["FLOBC_LAUNCHER"])
         return task
 
     def _load(self, task: Task, part: str) -> Splits:

@@ -55,7 +55,6 @@ from flobc.studies.proof import StudyProof, read_proof
 from flobc.studies.recomputing import is_recomputed
 from flobc.task_api.calls import closing_task
 from flobc.task_api.task import Vector
-from flobc.tasks.registry import SCRIPT
 from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
 from flobc_site.study_reader import StudyReader
 
@@ -148,17 +147,13 @@ class Supervisor:
             settings |= {"DATA_SETS": data, "DP_EPSILON": plan.dp_epsilon or 0}
         if role == "validator":
             settings["KEEP_PAYLOADS"] = self._recomputes
-            if self._is_script():  # its trainer also has the site's whole data
-                settings["VALIDATOR_PARTITION"] = "shared"
+            settings["VALIDATOR_PARTITION"] = "shared"  # all of the site's data, which its check has counted
         if self._study.proposed.proposal.start is not None:
             settings["INITIAL_MODEL"] = self._given / MODELS
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
         environment |= self._job.plan.choose_hardware(role)
-        libraries = ("torch",) if role == "trainer" and self._needs_torch() and not self._is_script() else ()
+        libraries = ("torch",) if role == "trainer" and self._needs_torch() else ()
         return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service", *libraries))
-
-    def _is_script(self) -> bool:
-        return self._study.genesis.task.startswith(f"{SCRIPT}:")
 
     def _needs_torch(self) -> bool:
         """Return whether the trainer and the export should share one import of torch. A wrong guess only costs time."""

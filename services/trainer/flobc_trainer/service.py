@@ -43,7 +43,7 @@ from flobc.preparation.data_shards import find_nonfinite_training_value
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Join, Presence, Status, UpdateHeader, compute_update_id, decode_record
+from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.runtime.chain_metrics import StopHeight, compute_description_key, count_fetched, describe_chain, note_height
@@ -305,6 +305,8 @@ class TrainerHost:
         for service in self._services:
             if isinstance(request, Join) and service.key == request.trainer:
                 service.ask_to_join(record, request)
+            elif isinstance(request, MaskingKey) and service.key == request.member:
+                service.announce_key(record, request)
 
     def _enter_round(self, height: int) -> bool:
         """Return whether the trainers may work on this base now. A new base must wait for the next interval."""
@@ -370,6 +372,7 @@ class TrainerService:
             joint=None if host.joint is None else host.joint.add,
             starting=self.trace_training,
         )
+        self._node.on_clipped = lambda count: self._loop.metrics.add("flobc_clipped_values_total", count)
         self._participation = Participation(
             host.chain.name_node("trainer", self.key, member.index),
             self.key,
@@ -466,6 +469,16 @@ class TrainerService:
             self._host.sender.send(Upload(self.key, [record]), finish)
         else:
             finish(False)
+
+    def announce_key(self, record: bytes, announced: MaskingKey) -> None:
+        """Publish a masking key, and repeat it until the next block. Validators keep it only in memory."""
+        if self._follower.state.height != announced.height:
+            return  # the trainer makes a new record if the block lacks its key
+
+        def repeat(_: bool) -> None:
+            self._loop.scheduler.call_later(REJOIN_MS, lambda: self.announce_key(record, announced))
+
+        self._host.sender.send(Upload(self.key, [record]), repeat)
 
     def _send(self, payload: Payload, trace: str = "") -> None:
         """Send an update, with retries while it is useful.

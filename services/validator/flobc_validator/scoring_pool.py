@@ -44,7 +44,7 @@ from flobc.preparation.genesis_builder import compute_first_model, validate_same
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Measurement, RoundResult, Vote
+from flobc.protocol.messages import Measurement, RoundResult, UpdateHeader, Vote
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.optimizer_access import build_credential
@@ -142,6 +142,10 @@ class ScoringProcesses:
         """Return the measurement for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
         self._catch_up()
         return self._call(_assess, duty)
+
+    def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
+        """Return the first chunk of each masked update. **Raises** NotFoundError, TransientError."""
+        return self._call(_read_boxes, tuple(headers))
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round, and store its step and its vectors. **Raises** NotFoundError, TransientError."""
@@ -397,6 +401,10 @@ def _assess(duty: Assess) -> Measurement:
 
 def _measure_triggers(model: bytes) -> list[TriggerResult]:
     return measure_triggers(_Worker.engine.task, _Worker.engine.get_model(model), _Worker.probes)
+
+
+def _read_boxes(headers: tuple[UpdateHeader, ...]) -> list[bytes]:
+    return _Worker.scorer.read_boxes(headers)
 
 
 def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:

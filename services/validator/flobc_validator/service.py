@@ -45,7 +45,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Presence, Request, UpdateHeader, compute_update_id, encode_record
+from flobc.protocol.messages import Announcement, Request, UpdateHeader, compute_update_id, encode_record
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private, is_validator_credential
@@ -468,8 +468,8 @@ class ValidatorService:
 
         Requests that the chain would refuse are dropped. Otherwise anyone could fill the log with them.
         """
-        if isinstance(request, Presence):  # a trainer that has left cannot repeat it, so the node keeps it
-            self._node.on_presence(request)
+        if isinstance(request, Announcement):  # a trainer that has left cannot repeat it, so the node keeps it
+            self._node.on_announcement(request)
             return
         if self._key not in self._follower.state.validators or self._follower.is_waiting(type(request)):
             return

@@ -19,6 +19,7 @@ from flobc.protocol.messages import (
     Record,
     RoundResult,
     Seal,
+    UpdateHeader,
     Vote,
     VoteBatch,
     decode_record,
@@ -80,6 +81,10 @@ class TracedScorer:
         links = traces.updates.list_accepted(scoring)
         with spanning(traces.tracer.start("assess", links=links, height=scoring.height, number=scoring.number)):
             return self._scorer.assess(duty)
+
+    def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
+        """Call the scorer without a span, because this takes no time."""
+        return self._scorer.read_boxes(headers)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Call the scorer within a span."""

@@ -58,6 +58,7 @@ def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
     metadata = (packages / f"torch-{version}.dist-info" / "METADATA").read_text()
     information = f"torch-{version}+cpu.dist-info"
     wheel.parent.mkdir(parents=True, exist_ok=True)
+    files[f"{information}/entry_points.txt"] = packages / f"torch-{version}.dist-info" / "entry_points.txt"  # torchrun
     unfinished = wheel.with_suffix(".part")
     with zipfile.ZipFile(unfinished, "w", strict_timestamps=False) as archive:
         for name, path in files.items():

@@ -300,5 +300,7 @@
 - {names: rounds, use: "--schedule-rounds", values: {rounds: 31, chain: {options: [--schedule, cosine, --rounds, "30"]}}}
 - {names: chain.options, use: "7", values: {ratio: "7:3", chain: {options: [--max-trainers, "6"]}}}
 - {names: chain.options, use: "2", values: {ratio: "2:3", chain: {options: [--min-updates, "3"]}}}
+- {names: chain.secureAggregation, values: {ratio: "2:3", chain: {secureAggregation: true}}}
+- {names: chain.secureAggregation, values: {ratio: "65:3", chain: {secureAggregation: true}}}
 - {names: trainers.minIntervalMs, values: {trainers: {minIntervalMs: 60000}}}
 - {names: ratio, values: {ratio: "3:101"}}

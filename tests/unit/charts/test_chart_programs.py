@@ -5,6 +5,7 @@ from pkgutil import resolve_name
 
 import pytest
 
+from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS, expand_arguments
 from flobc.ops.k8s_jobs.__main__ import JOBS
@@ -39,6 +40,14 @@ def test_every_argument_of_a_rule_may_be_given_with_its_default(name: str) -> No
 @pytest.mark.parametrize("rounds", [10, 30])
 def test_training_may_end_within_the_privacy_budget(rounds: int) -> None:
     assert render({"rounds": rounds, "chain": {"options": ["--dp-epsilon", "8", "--rounds", "30"]}})
+
+
+def test_the_genesis_job_makes_a_chain_with_secure_aggregation(tmp_path: Path) -> None:
+    chain = {"task": "synthetic", "secureAggregation": True}
+    items = render({"ratio": "3:4", "chain": chain, "genesis": {"admission": "allowlist", "founders": 3}})
+    arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
+    assert main(["ops", "genesis", "--dir", str(tmp_path), *arguments]) == 0
+    assert load_genesis(tmp_path).params.secure_aggregation
 
 
 def test_parameters_that_the_chart_sets_are_refused_as_options() -> None:

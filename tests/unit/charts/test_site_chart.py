@@ -84,6 +84,7 @@ def test_every_key_of_a_policy_keeps_its_meaning() -> None:
         validation: claim:public/patients.csv
         epsilon: 8
         delta: 1e-7
+        require_secure_aggregation: true
         approve:
           - {from: [north], code: approved-before, min_sites: 4, min_validators: 3, min_examples: 5, max_epsilon: 0.5}
           - {from: [], max_rounds: 1000000}

@@ -7,8 +7,9 @@ from functools import partial
 
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase, take_record
-from flobc.protocol.messages import Seal, Status, decode_record, sign
+from flobc.protocol.messages import MaskingKey, Seal, Status, decode_record, sign
 from tests.support.dialogue import Chain, build_params, digest
+from tests.support.masked_chain import MaskedChain
 from tests.support.reconfiguration import ChangingChain
 
 Move = tuple[type, Phase, Phase]
@@ -95,6 +96,23 @@ def continue_on_a_new_log() -> Chain:
     return chain
 
 
+def restart_a_masking_trainer() -> Chain:
+    """MASK-3, MASK-4: keys end the first round, and a new key ends the wait for its trainer."""
+    chain = MaskedChain().record_keys()
+    chain.decide(*chain.train(0, 1, 2))
+    chain.hear(MaskingKey, chain.restart_trainer(3))
+    return chain
+
+
+def open_false_seeds() -> Chain:
+    """MASK-11"""
+    chain = MaskedChain().record_keys()
+    first, *others = chain.train()
+    chain.decide(chain.spoil_masks(first), *others)
+    chain.open_sum()
+    return chain
+
+
 STORIES: tuple[Callable[[], Chain], ...] = (
     *(
         partial(summary, scoring)
@@ -105,6 +123,8 @@ STORIES: tuple[Callable[[], Chain], ...] = (
     partial(end_a_pass_without_one, is_convicted=True),
     repair_by_a_plan,
     continue_on_a_new_log,
+    restart_a_masking_trainer,
+    open_false_seeds,
 )
 
 

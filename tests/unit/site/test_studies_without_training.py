@@ -9,6 +9,7 @@ import shutil
 import sys
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -402,3 +403,24 @@ def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path,
     assert {site.name: site.figures.performance.patients for site in results.sites if site.is_external} == SIZES
     replace_text(folder / "studies/cv-west/reports/west.json", '"patients": 90', '"patients": 91')
     assert main(["verify", str(folder)]) == 3
+
+
+def test_a_validators_data_is_checked_on_the_validators_device(sites):
+    """STUDY-18."""
+    source = sites.folder / "placed.py"
+    source.write_text(
+        f"{EXAMPLE}\nfrom flobc.frameworks.pytorch import device\nload = type(task).load\n"
+        "def record(self, source):\n"
+        f"    with open({str(sites.folder / 'devices')!r}, 'a') as file:\n"
+        "        print(source.directory.parent.name, device._chosen, file=file)\n"
+        "    return load(self, source)\n"
+        "type(task).load = record\n"
+    )
+    south = sites["south"]
+    south.set_policy("validation: /public")
+    south.directory.policy.write_text(south.directory.policy.read_text() + "validator: {device: auto}\n")
+    terms = Terms("relapse", "Try", "patients", sites.now_s + 1000)
+    assert sites["north"].ask(build_proposal(sites.federation.newest, terms, str(source), {}, Sample())) == ""
+    with patch("flobc.frameworks.pytorch.device._chosen", "cpu"):
+        south.ask(Approve(south.get_view().digest))
+    assert (sites.folder / "devices").read_text().splitlines()[-2:] == ["train cpu", "validation auto"]

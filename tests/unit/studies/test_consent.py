@@ -6,8 +6,9 @@ import pytest
 
 from flobc.errors import DataError, UsageError
 from flobc.privacy.accountant import compute_noise
+from flobc.protocol.encoding import encode
 from flobc.protocol.params import PrivacyParams, get_sizes
-from flobc.studies.board import build_board, conclude_proposal
+from flobc.studies.board import apply_record, build_board, conclude_proposal
 from flobc.studies.consent import (
     START_WITHIN_S,
     SiteState,
@@ -24,6 +25,7 @@ from flobc.studies.federation import (
     build_next_version,
 )
 from flobc.studies.records import Consent, Status, decode_body
+from tests.support.masked_chain import build_masked_params
 from tests.support.studies import (
     CARDS,
     CODE,
@@ -112,6 +114,25 @@ def test_a_budget_holds_across_studies():
     end = Status(first.proposed.id, "failed")
     assert get_spent(left) == get_spent(settle(left, end, None)) == pytest.approx(3, abs=0.001)
     assert 0 < get_spent(settle(left, end, 1)) < 1
+
+
+MASKED = replace(GENESIS, params=build_masked_params(weight_by="examples"))
+
+
+def test_a_site_that_requires_secure_aggregation_trains_in_no_other_study():
+    sites = Sites("require_secure_aggregation: true, approve: [{code: none}]")
+    assert len(sites.propose(build_proposal("hidden", genesis=MASKED)).consents) == 4
+    assert (
+        "only for studies with --secure-aggregation" in sites.propose(build_proposal("read")).statuses["south"].reason
+    )
+    with pytest.raises(DataError, match="only for studies with --secure-aggregation"):
+        sites.propose(build_proposal("approved"), ["south"])
+
+
+def test_invalid_masked_study_that_one_validator_could_start():
+    """MASK-1."""
+    record = sign("north", build_proposal(genesis=MASKED, min_validators=1))
+    assert "at least 2 validators" in apply_record(Sites().board, encode(record)).last_problem
 
 
 def test_invalid_delta_at_which_a_trainer_would_never_stop():

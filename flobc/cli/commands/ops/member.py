@@ -116,6 +116,8 @@ def forget(
     """Make updates unreadable, also in all copies."""
     if trainer is None and before is None and not key_files:
         raise UsageError("Say what to forget: --trainer KEY for one trainer's updates, or --before HEIGHT for all.")
+    if chain.genesis.params.secure_aggregation:
+        raise UsageError("The updates of this chain are masked, so no validator keeps a key that it could forget.")
     if chain.genesis.params.payloads == "open":
         raise UsageError("The updates of this chain are not encrypted, so copies of them can always be read.")
     state = chain.read_state()
@@ -180,6 +182,8 @@ def grant_audit(
 ) -> None:
     """Approve that an auditor reads the updates of some blocks. A quorum of validators must do so."""
     first, last = blocks
+    if chain.genesis.params.secure_aggregation:
+        raise UsageError("The updates of this chain are masked; an auditor recomputes its models without any key.")
     if chain.genesis.params.payloads == "open":
         raise UsageError("The updates of this chain are not encrypted, so every auditor can read them anyway.")
     if out is not None and chain.root is None and secrets is None:

@@ -1,0 +1,29 @@
+"""Say who could read a chain's updates. Reviews, model cards, ``status`` and ``verify`` all use these words."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flobc.protocol.blocks import Reconfigurations
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.params import ChainParams
+from flobc.protocol.quorum import get_quorum
+
+
+def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) -> str:
+    """Return who could read the updates of a chain at any time in its life."""
+    params = genesis.params
+    if not params.secure_aggregation:
+        return "encrypted; each validator could read each one" if params.payloads == "encrypted" else "public"
+    later = (item.header.next_configuration for item in reconfigurations)
+    sizes = [len(genesis.validators), *(len(each.validators) for each in later if each is not None)]
+    return f"masked, and not scored; {describe_collusion(params, sizes)}"
+
+
+def describe_collusion(params: ChainParams, validators: Iterable[int]) -> str:
+    """Return what secure aggregation reveals, with the weakest of these numbers of validators (spec/MASK.md)."""
+    colluders = min(2 * get_quorum(count) - count for count in validators)
+    minimum = params.sync.min_updates
+    return (
+        f"only sums of at least {minimum} are readable, unless {colluders} validators or {minimum - 1} trainers collude"
+    )

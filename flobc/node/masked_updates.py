@@ -1,0 +1,98 @@
+"""Mask a trainer's update, and add up masked updates (MASK-5..MASK-7, MASK-13). Verifiers share this code."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from fractions import Fraction
+from typing import NamedTuple
+
+import numpy as np
+
+from flobc.errors import PayloadFault
+from flobc.numerics.masked_vectors import MaskedCoding
+from flobc.numerics.thread_pool import for_each
+from flobc.protocol.blocks import FACTOR_ONE
+from flobc.protocol.encoding import tagged
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity
+from flobc.protocol.masking import MAX_PEAK, PEAK_BITS, Party, Seeds, Unmasking, deal, list_segment_ends, mask_peaks
+from flobc.protocol.messages import MaskedFields
+from flobc.task_api.model_spec import build_layout
+from flobc.task_api.task import Vector
+
+
+class MaskedUpdate(NamedTuple):
+    """The payload of a masked update, its part of the header, and how many of its values had to be clipped."""
+
+    chunks: tuple[bytes, ...]
+    fields: MaskedFields
+    clipped: int
+
+
+def derive_masking_key(identity: Identity, entropy: bytes) -> Identity:
+    """Return the masking key of a node whose process drew ``entropy`` when it started (MASK-2)."""
+    return Identity.from_seed(identity.derive_secret(tagged("MaskingKey", entropy)))
+
+
+def build_masked_coding(genesis: Genesis) -> MaskedCoding:
+    """Return how a chain's masked updates are laid out."""
+    return MaskedCoding(build_layout(genesis.model), genesis.model.chunk_size, list_segment_ends(genesis.model))
+
+
+def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold: int) -> MaskedUpdate:
+    """Return a finite ``update`` (D,) with its masks, whose seeds ``threshold`` validators can open.
+
+    Never call this for two updates of one ``trainer``, because their difference would be visible.
+    """
+    cohort = trainer.cohort
+    dealing = deal(trainer, threshold)
+    noise = np.random.default_rng(list(trainer.masking.derive_secret(tagged("Rounding", trainer.base))))
+    chunks, largest, clipped = coding.quantize(update, cohort.exponents, cohort.trainers[trainer.key].levels, noise)
+    for_each(range(len(chunks)), lambda index: _add_masks(coding, index, chunks[index], dealing.seeds))
+    peaks = [
+        min(math.ceil(math.ldexp(magnitude**2, PEAK_BITS - 2 * exponent)), MAX_PEAK)
+        for magnitude, exponent in zip(largest, cohort.exponents, strict=True)
+    ]
+    fields = MaskedFields(dealing.share_digests, mask_peaks([*peaks, 0], dealing.seeds))
+    return MaskedUpdate((dealing.boxes, *map(bytes, chunks)), fields, clipped)
+
+
+def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds) -> None:
+    for sign, mask in seeds.expand(index + 1, len(chunk)):
+        coding.add(index, chunk, mask, sign)
+
+
+def validate_lengths(coding: MaskedCoding, chunks: Sequence[bytes]) -> None:
+    """Check a masked payload. Any bytes of the right length are numbers. **Raises** PayloadFault (``bad_length``)."""
+    if [len(chunks[index]) for index in range(1, len(chunks))] != coding.chunk_bytes:
+        raise PayloadFault("bad_length", "a masked update whose chunks do not fit the model")
+
+
+def open_chunk(coding: MaskedCoding, index: int, payloads: Sequence[Sequence[bytes]], seeds: Seeds) -> bytearray:
+    """Return chunk ``index`` of the payloads' sum, without the masks of ``seeds``. **Raises** PayloadFault."""
+    total = bytearray(coding.chunk_bytes[index])
+    for chunks in payloads:
+        chunk = chunks[index + 1] if index + 1 < len(chunks) else b""
+        if len(chunk) != len(total):
+            raise PayloadFault("bad_length", f"a masked chunk of {len(chunk)} bytes, expected {len(total)}")
+        coding.add(index, total, chunk)
+    _add_masks(coding, index, total, seeds.negate())
+    return total
+
+
+def apply_masked_sum(
+    coding: MaskedCoding, parent: Vector, payloads: Sequence[Sequence[bytes]], unmasking: Unmasking, clip: int
+) -> Vector:
+    """Return ``parent`` plus the weighted mean of the masked payloads, shortened by ``clip`` in 2^-16 (MASK-13).
+
+    **Shapes**: ``parent`` and the result are (D,). **Raises** PayloadFault.
+    """
+    model = parent.copy()
+    factor = Fraction(clip, FACTOR_ONE * unmasking.divisor)
+
+    def apply(index: int) -> None:
+        coding.apply(index, open_chunk(coding, index, payloads, unmasking.seeds), unmasking.exponents, factor, model)
+
+    for_each(range(len(coding.chunk_bytes)), apply)
+    return model

@@ -1,0 +1,127 @@
+"""Masking keys, and the cohort that masks the updates from each block (MASK-2..MASK-4, MASK-12).
+
+**Theory of operation.** Masks cancel only if all trainers use the same keys, weights and ranges. So the state of each
+block fixes these in a *cohort*, and a trainer uses only a cohort that a quorum has certified.
+
+A masking key lives as long as its process. A node that starts again has a new one, which enters the next block's
+cohort. If the open round cannot succeed without it, the round closes without a step. So the first block of a chain only
+records keys.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flobc.errors import RemoteProtocolError
+from flobc.protocol.blocks import Body
+from flobc.protocol.configuration import Configuration
+from flobc.protocol.consensus.state import ChainState, CoreState, MaskingKeyEntry
+from flobc.protocol.identity import validate_public_key
+from flobc.protocol.masking import PEAK_BITS, Cohort, CohortTrainer
+from flobc.protocol.messages import MaskingKey
+from flobc.protocol.params import MAX_MASKING_TRAINERS, ChainParams
+from flobc.protocol.trust import WEIGHT_ONE, Standing, compute_weights, get_agreed_sizes
+
+LEVELS = 2**15 - 1 - MAX_MASKING_TRAINERS
+"""The trainers divide so many levels by weight. Each gets at least one, and their sum fits into 16 signed bits."""
+HEADROOM_BITS = 2
+"""The next range is at least 4 times the largest number of the last updates, so that values are seldom clipped."""
+MAX_FALL_BITS = 4
+"""A range falls to no less than a sixteenth, because one quiet round says little about a small tensor."""
+MAX_EXPONENT = 60
+
+
+def is_new_key(state: ChainState, record: MaskingKey) -> bool:
+    """Return whether a record is later than its sender's last one, and has another key (MASK-2)."""
+    last = state.core.masking_keys.get(record.member)
+    return last is None or (record.height > last.height and record.key != last.key)
+
+
+def is_announceable(state: ChainState, record: MaskingKey) -> bool:
+    """Return whether a record with a valid signature would give its sender a new masking key now (MASK-2)."""
+    core = state.core
+    is_member = record.member in core.trainers or record.member in state.validators
+    return core.cohort is not None and is_member and is_new_key(state, record) and record.height <= core.height
+
+
+def apply_masking_key(state: ChainState, record: MaskingKey) -> ChainState:
+    """Replace a member's masking key. It is used from the next block that closes (MASK-2).
+
+    **Raises** RemoteProtocolError if the chain has no secure aggregation, or the record is outdated or no member's.
+    """
+    if not is_announceable(state, record):
+        raise RemoteProtocolError("MASK-2", "a member's new key for secure aggregation", f"one at {record.height}")
+    validate_public_key(record.key)
+    entry = MaskingKeyEntry(record.key, record.height, record.num_examples)
+    return replace(state, core=replace(state.core, masking_keys={**state.core.masking_keys, record.member: entry}))
+
+
+def is_usable(cohort: Cohort, configuration: Configuration) -> bool:
+    """Return whether a cohort has enough trainers for a sum, and enough validators to open it (MASK-3)."""
+    has_trainers = len(cohort.trainers) >= configuration.params.sync.min_updates
+    return has_trainers and len(cohort.validators) >= configuration.quorum
+
+
+def needs_new_cohort(state: ChainState) -> bool:
+    """Return whether the open round closes without a step, because only the next cohort can make one (MASK-4)."""
+    core = state.core
+    if (cohort := core.cohort) is None:
+        return False
+    new = {member for member, entry in core.masking_keys.items() if cohort.get_masking_key(member) != entry.key}
+    # An absent trainer may have to wait for some blocks before it returns, and only its new key lets it make one.
+    present = {key for key, entry in core.trainers.items() if key in new or not entry.status.is_absent}
+    validators = core.masking_keys.keys() & state.validators
+    minimum = state.params.sync.min_updates
+    if len(present & core.masking_keys.keys()) < minimum or len(validators) < state.quorum:
+        return False
+    decided = state.round_view.decided_trainers
+    gains_trainer = len(decided) < minimum and not new.isdisjoint(core.trainers)
+    if not gains_trainer and len(validators - new) >= state.quorum:
+        return False
+    return core.step > 0 or (len(validators) == len(state.validators) and present <= new.union(decided))
+
+
+def draw_cohort(core: CoreState, configuration: Configuration, body: Body) -> CoreState:
+    """Return the core state after a round with the cohort for its block (MASK-3).
+
+    ``configuration`` is that of the next round, and ``body`` the round's.
+    """
+    if core.cohort is None:
+        return core
+    members = {*core.trainers, *configuration.validators}
+    keys = {member: entry for member, entry in sorted(core.masking_keys.items()) if member in members}
+    trainers = {member: entry for member, entry in keys.items() if member in core.trainers}
+    levels = _compute_levels(configuration.params, core, trainers)
+    cohort = Cohort(
+        {member: CohortTrainer(entry.key, own) for (member, entry), own in zip(trainers.items(), levels, strict=True)},
+        {member: entry.key for member, entry in keys.items() if member not in trainers},
+        _compute_exponents(core.cohort.exponents, body),
+    )
+    return replace(core, masking_keys=keys, cohort=cohort)
+
+
+def _compute_levels(params: ChainParams, core: CoreState, trainers: dict[bytes, MaskingKeyEntry]) -> list[int]:
+    agreed = get_agreed_sizes(params.weights)
+    standings = [
+        Standing(1, core.trainers[key].num_examples or entry.num_examples, agreed.get(key, 0))
+        for key, entry in trainers.items()
+    ]
+    return [max(1, weight * LEVELS // WEIGHT_ONE) for weight in compute_weights(params.weights, standings, standings)]
+
+
+def _compute_exponents(exponents: tuple[int, ...], body: Body) -> tuple[int, ...]:
+    """Return the exponents of the next ranges (MASK-12).
+
+    The root of a sum of squares is at least the largest term. So it bounds every update, and names none.
+    """
+    if body.unmasking is None:
+        return exponents
+    # Garbage must not widen the ranges, or honest updates would be rounded to noise after it has stopped.
+    highest_change = 2 * MAX_EXPONENT if any(item.is_aggregated for item in body.decisions) else 0
+
+    def follow(exponent: int, peak: int) -> int:
+        wanted = HEADROOM_BITS + ((peak - 1).bit_length() + 1) // 2 - PEAK_BITS // 2
+        change = max(-MAX_FALL_BITS, min(wanted, highest_change)) if peak else 0
+        return max(-MAX_EXPONENT, min(exponent + change, MAX_EXPONENT))
+
+    return tuple(map(follow, exponents, body.unmasking.peaks))

@@ -1,0 +1,145 @@
+"""Open the sum of a round's masked updates, and nothing else (MASK-8..MASK-11).
+
+**Theory of operation.** When a round ends, its accepted updates are its *list*. Two kinds of records follow:
+
+1. Validators endorse the list. An honest one endorses only one list for a base, so a quorum can certify only one. Two
+   lists would give two sums, and their difference a single update.
+2. Only then they publish their shares of the seeds whose masks do not cancel in this list's sum. Each record is checked
+   against digests that the trainers signed, so a validator cannot falsify a seed.
+
+With a quorum of shares, the seeds enter the block's body, and the passes of ``scoring_phase.py`` begin. If the shares
+do not come in time, or do not remove the masks, the round closes without a step.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import replace
+
+from flobc.errors import RemoteProtocolError
+from flobc.protocol.blocks import Body, Closing, Reason
+from flobc.protocol.consensus.scoring_phase import plan_pass
+from flobc.protocol.consensus.state import ChainState, MaskedList, ScoringRound, get_active_trainers
+from flobc.protocol.consensus.update_weights import set_decisions
+from flobc.protocol.encoding import tagged
+from flobc.protocol.masking import Cohort, Unmasking, compute_share_digest, list_opened, mask_peaks, sort_seeds
+from flobc.protocol.messages import Endorsement, SeedShares, UpdateHeader
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.secret_sharing import combine_shares
+from flobc.protocol.trust import WEIGHT_ONE
+
+
+def start_unmasking(state: ChainState, cohort: Cohort, body: Body, closing: Closing) -> ScoringRound:
+    """Return the round with its list and its weights. No pass begins before the sum is open (MASK-8)."""
+    pairs = zip(body.decisions, body.headers, strict=True)
+    accepted = {header.trainer: header for item, header in pairs if item.reason is Reason.ACCEPTED}
+    listed = dict(sorted(accepted.items()))
+    levels = {key: entry.levels for key, entry in cohort.trainers.items()}
+    active = sum(levels.get(key, 0) for key in get_active_trainers(state))
+    lowest = -(-active * state.params.weights.min_total_weight_ppm // PPM)
+    divisor = max(sum(levels[key] for key in listed), lowest)
+    weighed = [
+        replace(item, weight=WEIGHT_ONE * levels[item.trainer] // divisor) if item.reason is Reason.ACCEPTED else item
+        for item in body.decisions
+    ]
+    updates = set_decisions(body, weighed)
+    ids = b"".join(header.update_id for header in listed.values())
+    digest = hashlib.sha256(tagged("MaskedList", state.head_digest + ids)).digest()
+    masked = MaskedList(cohort, listed, digest, divisor)
+    return ScoringRound(state.core.height + 1, state.params, closing, updates, *plan_pass(state, updates), (), masked)
+
+
+def can_open(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> bool:
+    """Return whether a round's sum may still be opened (MASK-4, MASK-8, MASK-11)."""
+    has_enough = len(masked.headers) >= state.params.sync.min_updates
+    is_late = len(scoring.timeouts) >= state.quorum
+    return has_enough and scoring.closing is not Closing.KEYS and not is_late and not masked.has_false_seeds
+
+
+def leave_masked(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> Body:
+    """Return the body of a round whose sum is not opened. Each listed update states why."""
+    reason = Reason.TOO_FEW if len(masked.headers) < state.params.sync.min_updates else Reason.NOT_UNMASKED
+    body = scoring.updates
+    unused = [replace(item, reason=reason, weight=0) if item.is_aggregated else item for item in body.decisions]
+    return set_decisions(body, unused)
+
+
+def is_certified(state: ChainState, masked: MaskedList) -> bool:
+    """Return whether a quorum has endorsed a list (MASK-9)."""
+    return len(masked.endorsers) >= state.quorum
+
+
+def _get_list(state: ChainState, record: Endorsement | SeedShares, rule: str) -> tuple[ScoringRound, MaskedList]:
+    scoring = state.scoring
+    if scoring is None or scoring.masked is None or scoring.masked.digest != record.list_digest:
+        raise RemoteProtocolError(rule, "the list that waits to be opened", record.list_digest.hex()[:12])
+    if record.validator not in scoring.masked.cohort.validators:
+        raise RemoteProtocolError(rule, "a validator of the cohort", record.validator.hex()[:12])
+    return scoring, scoring.masked
+
+
+def apply_endorsement(state: ChainState, record: Endorsement) -> ChainState:
+    """Count a validator's endorsement of the round's list (MASK-9).
+
+    **Raises** RemoteProtocolError if it names another list, is the validator's second, or comes after a quorum.
+    """
+    scoring, masked = _get_list(state, record, "MASK-9")
+    if record.height != scoring.height:
+        raise RemoteProtocolError("MASK-9", f"height {scoring.height}", f"height {record.height}")
+    if record.validator in masked.endorsers or is_certified(state, masked):
+        raise RemoteProtocolError("MASK-9", "one endorsement per validator, until a quorum", "one more")
+    masked = replace(masked, endorsers=(*masked.endorsers, record.validator))
+    return replace(state, scoring=replace(scoring, masked=masked))
+
+
+def is_true_item(masked: MaskedList, validator: bytes, header: UpdateHeader, item: Sequence[bytes]) -> bool:
+    """Return whether a validator's item for a listed update has the shares that its trainer signed (MASK-10)."""
+    cohort = masked.cohort
+    place = list(cohort.validators).index(validator)
+    signed = () if header.masking is None else header.masking.share_digests[place : place + 1]
+    opened = list_opened(cohort, header.trainer, masked.headers)
+    return len(item) == len(opened) and signed == (compute_share_digest(item, opened),)
+
+
+def apply_seed_shares(state: ChainState, record: SeedShares) -> ChainState:
+    """Add a validator's shares. With a quorum of them for each update, open the sum (MASK-10, MASK-11).
+
+    **Raises** RemoteProtocolError if the list is not certified, if the record is the validator's second, or if a share
+    is not the one that its trainer signed.
+    """
+    scoring, masked = _get_list(state, record, "MASK-10")
+    if not is_certified(state, masked) or record.validator in masked.shares:
+        raise RemoteProtocolError("MASK-10", "one record per validator, for a certified list", "another")
+    headers = masked.headers.values()
+    if len(record.items) != len(headers) or not any(record.items):
+        raise RemoteProtocolError("MASK-10", f"items for {len(headers)} updates", f"{sum(map(bool, record.items))}")
+    for header, item in zip(headers, record.items, strict=True):
+        if item and not is_true_item(masked, record.validator, header, item):
+            raise RemoteProtocolError("MASK-10", "the shares that the trainer signed", "others")
+    masked = replace(masked, shares={**masked.shares, record.validator: record.items})
+    if any(sum(map(bool, items)) < state.quorum for items in zip(*masked.shares.values(), strict=True)):
+        return replace(state, scoring=replace(scoring, masked=masked))
+    unmasking = _open_sum(masked, state.quorum)
+    if unmasking is None:
+        return replace(state, scoring=replace(scoring, masked=replace(masked, has_false_seeds=True)))
+    updates = replace(scoring.updates, unmasking=unmasking)
+    body = replace(scoring.body, unmasking=unmasking)
+    return replace(state, scoring=replace(scoring, updates=updates, body=body, timeouts=(), masked=None))
+
+
+def _open_sum(masked: MaskedList, quorum: int) -> Unmasking | None:
+    """Return what opens the list's sum, or None if the seeds do not remove the masks from its peaks (MASK-11)."""
+    cohort = masked.cohort
+    holders = {validator: number for number, validator in enumerate(cohort.validators, 1)}
+    found = []
+    for position, trainer in enumerate(masked.headers):
+        items = [(holders[key], own[position]) for key, own in masked.shares.items() if own[position]][:quorum]
+        opened = list_opened(cohort, trainer, masked.headers)
+        for place, other in enumerate(cohort.trainers):
+            if opened[place]:
+                found.append((trainer, other, combine_shares({holder: item[place] for holder, item in items})))
+    seeds = sort_seeds(found)
+    stated = (header.masking.peaks for header in masked.headers.values() if header.masking is not None)
+    *peaks, zero = mask_peaks([sum(column) for column in zip(*stated, strict=True)], seeds.negate())
+    return None if zero else Unmasking(seeds, cohort.exponents, masked.divisor, tuple(peaks))

@@ -1,0 +1,224 @@
+"""The secrets of secure aggregation: seeds, their masks, and the validators' shares of them (MASK-5..MASK-7, MASK-10).
+
+**Theory of operation.** Each two trainers of a *cohort* agree on a seed. One adds its mask to its update and the other
+subtracts it, so the masks cancel in the sum. If a trainer's update does not arrive, its masks with the others remain in
+the sum. So each trainer gives the validators shares of all its seeds, and they open exactly those that remain.
+
+That alone would expose an update that arrives late, because all its masks are then known. So each trainer also adds the
+mask of an *own* seed, which validators open only for the updates in the sum. For no trainer are all seeds ever opened.
+
+**Source**: Bonawitz and others, CCS 2017 (doi 10.1145/3133956.3133982), with the committee of Ma and others, IEEE S&P
+2023 (arXiv 2308.09883). spec/MASK.md lists the differences.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+
+from flobc.protocol.encoding import I32, U16, U32, U64, Digest, Key, tagged
+from flobc.protocol.encryption import apply_key_stream
+from flobc.protocol.genesis import ModelSpec, place_tensors
+from flobc.protocol.identity import Identity
+from flobc.protocol.secret_sharing import SCALAR_BYTES, derive_scalar, split_secret
+
+SEGMENTS_PER_KIND = 64
+"""Each segment takes 8 bytes of an update's header, and a batch of votes must have room for a whole cohort's."""
+PEAK_BITS = 28
+"""A peak is the square of a ratio, in units of 2^-28. So it tells apart ratios from 2^-14 to 2^14."""
+MAX_PEAK = 1 << 2 * PEAK_BITS
+FIRST_EXPONENT = 1
+"""The first range of trained tensors is 2. Few updates are larger, and four trainers still resolve steps of 0.0001."""
+FIRST_STATISTICS_EXPONENT = 10
+"""Running variances can move by hundreds in the first round, and have 16 more bits."""
+
+
+@dataclass(frozen=True)
+class CohortTrainer:
+    """A trainer's masking key, and its weight: the integer that stands for a whole range in its update (MASK-3)."""
+
+    masking_key: Key
+    levels: U16
+
+
+@dataclass(frozen=True)
+class Cohort:
+    """What all trainers must agree on before they mask an update from one base (MASK-3).
+
+    ``validators`` has each validator's masking key. Both maps are in ascending order of key. The range of segment i
+    is 2^``exponents[i]``.
+    """
+
+    trainers: dict[Key, CohortTrainer]
+    validators: dict[Key, Key]
+    exponents: tuple[I32, ...]
+
+    def get_masking_key(self, member: bytes) -> bytes | None:
+        """Return the masking key of a trainer or validator, or None if it is not in the cohort."""
+        return self.trainers[member].masking_key if member in self.trainers else self.validators.get(member)
+
+
+@dataclass(frozen=True)
+class Seeds:
+    """The seeds whose masks were added to some numbers, and those whose masks were subtracted."""
+
+    added: tuple[Digest, ...]
+    subtracted: tuple[Digest, ...]
+
+    def negate(self) -> Seeds:
+        """Return the seeds whose masks remove these."""
+        return Seeds(self.subtracted, self.added)
+
+    def expand(self, part: int, size_bytes: int) -> Iterator[tuple[int, bytes]]:
+        """Yield one part of each seed's mask, after its sign: 1 or -1 (MASK-5)."""
+        zeros = bytes(size_bytes)
+        for sign, seeds in ((1, self.added), (-1, self.subtracted)):
+            for seed in seeds:
+                yield sign, apply_key_stream(_derive_key("Mask", seed), part, zeros)
+
+
+@dataclass(frozen=True)
+class Unmasking:
+    """All that is needed to turn a round's masked updates into their weighted mean (MASK-11).
+
+    ``seeds`` are those whose masks do not cancel. ``exponents`` are the cohort's, and ``divisor`` is the D of MASK-8.
+    ``peaks`` has the open sum of the peaks for each segment.
+    """
+
+    seeds: Seeds
+    exponents: tuple[I32, ...]
+    divisor: U32
+    peaks: tuple[U64, ...]
+
+
+@dataclass(frozen=True)
+class Party:
+    """A trainer or validator in the round after one base: its signing key, and its private masking key.
+
+    ``base`` is the digest of the base's header. It commits to the model and the cohort, so masks cancel only between
+    trainers that saw the same ones.
+    """
+
+    key: bytes
+    masking: Identity
+    base: bytes
+    cohort: Cohort
+
+
+@dataclass(frozen=True)
+class Dealing:
+    """A trainer's secrets for one update: its seeds, all validators' boxes in one chunk, and their share digests."""
+
+    seeds: Seeds
+    boxes: bytes
+    share_digests: tuple[bytes, ...]
+
+
+def deal(trainer: Party, threshold: int) -> Dealing:
+    """Return the seeds of a trainer's update, with shares of which ``threshold`` determine each (MASK-6)."""
+    validators = trainer.cohort.validators
+    seeds = {other: _derive_seed(trainer, other) for other in trainer.cohort.trainers}
+    by_seed = [
+        split_secret(seed, _derive_coefficients(trainer, other, threshold - 1), len(validators))
+        for other, seed in seeds.items()
+    ]
+    boxes = []
+    digests = []
+    for (validator, masking_key), shares in zip(validators.items(), zip(*by_seed, strict=True), strict=True):
+        shared = trainer.masking.agree_with_key(masking_key)
+        boxes.append(_apply_box_key(shared + trainer.base + trainer.key + validator, b"".join(shares)))
+        digests.append(compute_share_digest(shares, [True] * len(shares)))
+    return Dealing(sort_seeds([(trainer.key, *item) for item in seeds.items()]), b"".join(boxes), tuple(digests))
+
+
+def sort_seeds(seeds: Sequence[tuple[bytes, bytes, bytes]]) -> Seeds:
+    """Sort seeds by their sign. Each comes after the trainer that used it, and the trainer with which it did."""
+    return Seeds(
+        tuple(seed for trainer, other, seed in seeds if trainer <= other),
+        tuple(seed for trainer, other, seed in seeds if trainer > other),
+    )
+
+
+def _derive_seed(trainer: Party, other: bytes) -> bytes:
+    if other == trainer.key:
+        return derive_scalar("OwnSeed", trainer.masking.derive_secret(tagged("OwnSeed", trainer.base)))
+    shared = trainer.masking.agree_with_key(trainer.cohort.trainers[other].masking_key)
+    return derive_scalar("PairSeed", shared + trainer.base + b"".join(sorted((trainer.key, other))))
+
+
+def _derive_coefficients(trainer: Party, other: bytes, count: int) -> list[bytes]:
+    secret = trainer.masking.derive_secret(tagged("Coefficients", trainer.base + other))
+    return [derive_scalar("Coefficient", secret + bytes([index])) for index in range(count)]
+
+
+def list_opened(cohort: Cohort, trainer: bytes, listed: Collection[bytes]) -> list[bool]:
+    """Return for each seed of a listed trainer whether it is opened, because its mask does not cancel (MASK-10)."""
+    return [other == trainer or other not in listed for other in cohort.trainers]
+
+
+def open_box(validator: Party, trainer: bytes, boxes: bytes, listed: Collection[bytes]) -> tuple[bytes, ...]:
+    """Return a validator's item for a listed trainer: its share of each opened seed, and the leaf of each other one.
+
+    The result means nothing unless it gives the share digest in the update's header.
+    """
+    cohort = validator.cohort
+    size_bytes = SCALAR_BYTES * len(cohort.trainers)
+    start = size_bytes * list(cohort.validators).index(validator.key)
+    shared = validator.masking.agree_with_key(cohort.trainers[trainer].masking_key)
+    box = boxes[start : start + size_bytes].ljust(size_bytes, b"\0")
+    data = _apply_box_key(shared + validator.base + trainer + validator.key, box)
+    shares = [data[at : at + SCALAR_BYTES] for at in range(0, size_bytes, SCALAR_BYTES)]
+    pairs = zip(shares, list_opened(cohort, trainer, listed), strict=True)
+    return tuple(share if is_opened else _compute_leaf(share) for share, is_opened in pairs)
+
+
+def compute_share_digest(values: Sequence[bytes], opened: Sequence[bool]) -> bytes:
+    """Return the digest of one validator's shares of an update. Each value is a share if ``opened``, or else a leaf."""
+    leaves = (_compute_leaf(value) if is_share else value for value, is_share in zip(values, opened, strict=True))
+    return hashlib.sha256(tagged("ShareList", b"".join(leaves))).digest()
+
+
+def _compute_leaf(share: bytes) -> bytes:
+    return hashlib.sha256(tagged("Share", share)).digest()
+
+
+def _apply_box_key(secret: bytes, data: bytes) -> bytes:
+    """Encrypt or decrypt a box. It needs no checksum of its own, because the trainer signs its share digest."""
+    return apply_key_stream(_derive_key("Box", secret), 0, data)
+
+
+def _derive_key(tag: str, body: bytes) -> bytes:
+    return hashlib.sha512(tagged(tag, body)).digest()[:32]
+
+
+def mask_peaks(peaks: Sequence[int], seeds: Seeds) -> tuple[int, ...]:
+    """Return the numbers with part 0 of the seeds' masks, modulo 2^64 (MASK-7).
+
+    >>> seeds = Seeds((bytes(32),), ())
+    >>> mask_peaks(mask_peaks([7, 0], seeds), seeds.negate())
+    (7, 0)
+    """
+    layout = struct.Struct(f"<{len(peaks)}Q")
+    for sign, mask in seeds.expand(0, layout.size):
+        peaks = [peak + sign * number for peak, number in zip(peaks, layout.unpack(mask), strict=True)]
+    return tuple(peak % 2**64 for peak in peaks)
+
+
+def list_segment_ends(model: ModelSpec) -> tuple[int, ...]:
+    """Return the coordinate at which each segment of a model ends (MASK-7)."""
+    places = place_tensors(model.tensors)
+    ends: list[int] = []
+    for kind in ("train", "buffer", "variance"):
+        stops = [stop for tensor, _, stop in places if tensor.kind == kind]
+        tensors = max(1, -(-len(stops) // SEGMENTS_PER_KIND))
+        ends += [stops[min(first + tensors, len(stops)) - 1] for first in range(0, len(stops), tensors)]
+    return tuple(ends)
+
+
+def build_first_cohort(model: ModelSpec) -> Cohort:
+    """Return the cohort of the genesis: no members, and the first ranges (MASK-12)."""
+    trained = model.count("train")
+    exponents = (FIRST_EXPONENT if end <= trained else FIRST_STATISTICS_EXPONENT for end in list_segment_ends(model))
+    return Cohort({}, {}, tuple(exponents))

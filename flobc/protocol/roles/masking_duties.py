@@ -1,0 +1,108 @@
+"""What trainers and validators do for secure aggregation, and what they refuse to do (MASK-2, MASK-5, MASK-9).
+
+**Theory of operation.** The broker may show a node any log, and a disk may come from a backup. So no rule here relies
+on either. A masking key exists only in the memory of one process, and beside it what was done with this key. A process
+that starts again has a new key, and takes no part in the rounds of the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from flobc.protocol.consensus.cohorts import is_announceable, is_new_key, is_usable
+from flobc.protocol.consensus.state import ChainState, MaskedList
+from flobc.protocol.consensus.unmasking import is_certified, is_true_item
+from flobc.protocol.identity import Identity, is_valid_public_key
+from flobc.protocol.masking import Party, open_box
+from flobc.protocol.messages import Endorsement, MaskingKey, SeedShares, verify_message
+from flobc.protocol.roles.duty_types import Duty, OpenBoxes, Publish
+
+
+@dataclass(frozen=True)
+class MaskingRole:
+    """What a validator's process remembers for secure aggregation.
+
+    - ``masking_key``: its public masking key.
+    - ``endorsed``: the height and the digest of the last list that it endorsed.
+    - ``shares``: its shares for the last certified list.
+    - ``announced``: each trainer's newest MaskingKey, which the log may still need.
+    """
+
+    masking_key: bytes = b""
+    endorsed: tuple[int, bytes] = (0, b"")
+    shares: SeedShares | None = None
+    announced: dict[bytes, MaskingKey] = field(default_factory=dict)
+
+
+def find_announcement(state: ChainState, member: bytes, masking_key: bytes, examples: int = 0) -> MaskingKey | None:
+    """Return the unsigned record that announces a process's masking key, or None if the chain needs none (MASK-2)."""
+    record = MaskingKey(state.chain, member, state.height, masking_key, examples)
+    return record if state.params.secure_aggregation and is_new_key(state, record) else None
+
+
+def may_mask(state: ChainState, trainer: bytes, masking_key: bytes) -> bool:
+    """Return whether a process with this masking key masks an update from the newest certified block (MASK-5)."""
+    cohort = state.core.cohort
+    if cohort is None or state.core.height != state.height:  # otherwise no quorum has certified this cohort
+        return False
+    return cohort.get_masking_key(trainer) == masking_key and is_usable(cohort, state.configuration)
+
+
+def on_announced(role: MaskingRole, state: ChainState, record: MaskingKey) -> MaskingRole:
+    """Return the role after a trainer's MaskingKey arrived. Only each trainer's newest genuine one is kept."""
+    held = role.announced.get(record.member)
+    if record == held or (held is not None and record.height < held.height):
+        return role
+    is_trainer = record.chain == state.chain and record.member in state.core.trainers
+    if not (is_trainer and is_valid_public_key(record.key) and verify_message(record)):
+        return role
+    return replace(role, announced={**role.announced, record.member: record})
+
+
+def on_endorsed(role: MaskingRole, record: Endorsement) -> MaskingRole:
+    """Return the role after the validator decided to sign an endorsement. Call this before it is sent."""
+    endorsed = (record.height, record.list_digest)
+    return role if endorsed == role.endorsed else replace(role, endorsed=endorsed)
+
+
+def may_endorse(role: MaskingRole, height: int, masked: MaskedList) -> bool:
+    """Return whether a validator's process has endorsed no other list of this height or a later one (MASK-9)."""
+    return height > role.endorsed[0] or (height, masked.digest) == role.endorsed
+
+
+def holds_key(role: MaskingRole, validator: bytes, masked: MaskedList) -> bool:
+    """Return whether this process has the validator's key in a list's cohort. If not, another one may have endorsed."""
+    return masked.cohort.get_masking_key(validator) == role.masking_key
+
+
+def get_masking_duties(role: MaskingRole, state: ChainState, validator: bytes) -> list[Duty]:
+    """Return a validator's duties to write masking keys to the log, to endorse a list, and to help open its sum."""
+    if state.core.cohort is None:
+        return []
+    own = find_announcement(state, validator, role.masking_key)
+    due = own or next((item for item in role.announced.values() if is_announceable(state, item)), None)
+    duties: list[Duty] = [] if due is None else [Publish(due)]
+    scoring = state.scoring
+    if scoring is None or (masked := scoring.masked) is None or not holds_key(role, validator, masked):
+        return duties
+    if not is_certified(state, masked):
+        if validator not in masked.endorsers and may_endorse(role, scoring.height, masked):
+            duties.append(Publish(Endorsement(state.chain, validator, scoring.height, masked.digest)))
+    elif role.shares is None or role.shares.list_digest != masked.digest:
+        duties.append(OpenBoxes(state.chain, state.head_digest, masked))
+    elif validator not in masked.shares and any(role.shares.items):
+        duties.append(Publish(role.shares))
+    return duties
+
+
+def build_seed_shares(duty: OpenBoxes, validator: bytes, masking: Identity, boxes: Sequence[bytes]) -> SeedShares:
+    """Return a validator's unsigned shares for a certified list. ``boxes`` has each listed update's first chunk."""
+    masked = duty.masked
+    party = Party(validator, masking, duty.base, masked.cohort)
+    items = []
+    for header, chunk in zip(masked.headers.values(), boxes, strict=True):
+        item = open_box(party, header.trainer, chunk, masked.headers)
+        # A false box could hold anything, for example what another trainer encrypted.
+        items.append(item if is_true_item(masked, validator, header, item) else ())
+    return SeedShares(duty.chain, validator, masked.digest, tuple(items))

@@ -1,0 +1,360 @@
+"""The rules of secure aggregation, record by record. tests/property/test_masking_properties.py attacks them."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from dataclasses import replace
+
+import pytest
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+from flobc.adapters.grpc.clients import require_block_layout
+from flobc.errors import UsageError
+from flobc.protocol.blocks import Backstop, Closing, find_body_defect
+from flobc.protocol.configuration import Plan
+from flobc.protocol.consensus.reconfiguration import validate_plan
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import ModelSpec, TensorSpec
+from flobc.protocol.masking import SEGMENTS_PER_KIND, Seeds, list_segment_ends
+from flobc.protocol.messages import (
+    Endorsement,
+    Fault,
+    MaskedFields,
+    MaskingKey,
+    SeedShares,
+    Status,
+    Vote,
+    VoteBatch,
+    encode_record,
+    sign,
+)
+from flobc.protocol.params import MAX_MASKING_TRAINERS, MAX_MASKING_VALIDATORS
+from flobc.protocol.secret_sharing import combine_shares, derive_scalar, split_secret
+from tests.support.dialogue import Chain, build_genesis, build_params, identity
+from tests.support.masked_chain import MaskedChain, build_masked_params
+
+ORDER = 2**252 + 27742317777372353535851937790883648493
+"""Of Ed25519's group (RFC 8032)."""
+
+
+@pytest.fixture
+def chain():
+    return MaskedChain().record_keys()
+
+
+def fix_list(chain, *trainers):
+    chain.fix_updates(*chain.train(*trainers))
+    return chain.state.scoring.masked
+
+
+def finish(chain, **losses):
+    """Open the sum, assess it in every pass alike, and certify the block."""
+    chain.open_sum()
+    while chain.state.scoring is not None:
+        chain.assess(**losses)
+    return chain.commit()
+
+
+def test_shares_are_the_values_of_a_polynomial_and_any_three_of_five_give_the_secret():
+    """MASK-6."""
+    secret, *coefficients = (derive_scalar("Test", bytes([index])) for index in range(3))
+    shares = split_secret(secret, coefficients, 5)
+    c, a, b = (int.from_bytes(each, "little") for each in (secret, *coefficients))
+    assert [int.from_bytes(each, "little") for each in shares] == [(a * x * x + b * x + c) % ORDER for x in range(1, 6)]
+    for size in (2, 3, 4):
+        for holders in itertools.permutations(range(1, 6), size):
+            assert (combine_shares({each: shares[each - 1] for each in holders}) == secret) == (size >= 3)
+
+
+def test_a_mask_is_the_key_stream_that_the_spec_names():
+    """MASK-5."""
+    seed = bytes(range(32))
+    key = hashlib.sha512(b"\x0cflobc/1/Mask" + seed).digest()[:32]
+    stream = Cipher(algorithms.AES(key), modes.CTR(bytes(7) + b"\x02" + bytes(8))).encryptor().update(bytes(40))
+    assert list(Seeds((), (seed,)).expand(2, 40)) == [(-1, stream)]
+
+
+@pytest.mark.parametrize(
+    ("changes", "validators", "needed"),
+    [
+        ({"scoring": "joint"}, 4, "--scoring none"),
+        ({"policy": "penalty"}, 4, "--trust none"),
+        ({"rule": "median"}, 4, "--aggregator weighted_mean"),
+        ({"norm_factor_ppm": 1}, 4, "--norm-factor 0%"),
+        ({"codec": "sparse"}, 4, "--codec int16"),
+        ({"payloads": "encrypted"}, 4, "--no-encryption"),
+        ({"max_weight_ppm": 500_000}, 4, "--max-weight 100%"),
+        ({"scheme": "ssp"}, 4, "--sync bsp"),
+        ({"late_at_full_weight": True}, 4, "--no-late-at-full-weight"),
+        ({"participation_ppm": 900_000}, 4, "--participation 100%"),
+        ({"mode": "open"}, 4, "an --admission other than open"),
+        ({"min_updates": 2}, 4, "--min-updates of at least 3"),
+        ({"max_trainers": 65}, 4, "at most 64 trainers"),
+        ({}, 1, "at least 2 validators"),
+        ({}, 33, "at most 32 validators"),
+    ],
+)
+def test_invalid_genesis_that_needs_single_updates_or_weakens_the_masks(changes, validators, needed):
+    """MASK-1."""
+    with pytest.raises(UsageError, match=f"Secure aggregation needs {needed}"):
+        build_initial_state(build_genesis(validators, 4, build_masked_params(**changes)))
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ({"min_updates": 3}, "no plan can lower"),
+        ({"secure_aggregation": False}, "secure aggregation of a chain cannot change"),
+        ({"scoring": "alone"}, "needs --scoring none"),
+    ],
+)
+def test_invalid_plan_that_weakens_secure_aggregation(changes, problem):
+    """MASK-1."""
+    state = MaskedChain(min_updates=4).state
+    configuration = replace(state.configuration, params=build_masked_params(**{"min_updates": 4} | changes))
+    with pytest.raises(UsageError, match=problem):
+        validate_plan(state, Plan(state.chain, 0, configuration))
+
+
+def test_invalid_masking_on_another_chain():
+    """MASK-1."""
+    chain = Chain(params=build_params())
+    who = chain.trainers[0]
+    with chain.refuses("MASK-2"):
+        chain.say(MaskingKey(chain.state.chain, who.public_key, 0, identity("key").public_key, 1), who)
+    with chain.refuses("ROUND-5"):
+        chain.vote(0, chain.update(0, masking=MaskedFields((), ())))
+
+
+def test_the_largest_records_fit_into_the_log(chain):
+    """MASK-1, WIRE-11."""
+    digest = bytes(32)
+    items = ((digest,) * MAX_MASKING_TRAINERS,) * MAX_MASKING_TRAINERS
+    fields = MaskedFields((digest,) * MAX_MASKING_VALIDATORS, (0,) * (3 * SEGMENTS_PER_KIND + 1))
+    headers = (chain.update(0, masking=fields),) * MAX_MASKING_TRAINERS
+    votes = (Vote(digest, 0, Fault.NONE, 0),) * MAX_MASKING_TRAINERS
+    for record in (SeedShares(digest, digest, digest, items), VoteBatch(digest, digest, None, headers, votes)):
+        assert len(encode_record(record)) <= MAX_RECORD_BYTES
+
+
+def test_the_first_block_records_all_keys_and_weighs_by_size():
+    """MASK-2, MASK-3, MASK-4."""
+    chain = MaskedChain()
+    chain.hear(MaskingKey, *chain.validator_processes, *chain.trainer_processes[:3])
+    assert chain.state.closed is None, "the last trainer has until the deadline"
+    chain.hear(MaskingKey, chain.trainer_processes[3])
+    block = chain.commit(chain.genesis.initial_model)
+    assert (block.header.closing, block.body.decisions) == (Closing.KEYS, ())
+    cohort = chain.state.core.cohort
+    assert [own.levels for own in cohort.trainers.values()] == [3270, 6540, 9810, 13081]
+    assert list(cohort.validators.values()) == [each.masking.public_key for each in chain.validator_processes]
+
+
+def test_the_first_round_needs_enough_keys_even_after_its_deadline():
+    """MASK-4."""
+    chain = MaskedChain()
+    chain.hear(MaskingKey, *chain.validator_processes[:2], *chain.trainer_processes[:2])
+    chain.expire()
+    chain.hear(MaskingKey, chain.trainer_processes[2])
+    assert chain.state.closed is None, "two validators cannot open a sum"
+    chain.hear(MaskingKey, chain.validator_processes[2])
+    assert chain.state.closed.template.closing is Closing.KEYS
+
+
+def test_invalid_masking_key_that_is_replayed_early_or_from_a_stranger(chain):
+    """MASK-2."""
+    who = chain.trainers[0]
+    record = MaskingKey(chain.state.chain, who.public_key, 1, identity("second key").public_key, 1)
+    stranger = identity("stranger")
+    for changed, signer in (
+        (replace(record, height=0), who),
+        (replace(record, height=2), who),
+        (replace(record, key=chain.trainer_processes[0].masking.public_key), who),
+        (replace(record, member=stranger.public_key), stranger),
+    ):
+        with chain.refuses("MASK-2"):
+            chain.say(changed, signer)
+    with chain.refuses("WIRE-13"):
+        chain.say(replace(record, key=bytes(32)), who)
+    chain.say(record, who)
+    with chain.refuses("MASK-2"):
+        chain.send(chain.trainer_processes[0].sent[0])
+
+
+def test_a_restarted_trainer_costs_no_deadline_and_is_back_in_the_next_round(chain):
+    """MASK-2, MASK-3, MASK-5."""
+    chain.hear(MaskingKey, chain.restart_trainer(3))
+    chain.decide(*chain.train())
+    block = finish(chain)
+    assert (block.header.closing, len(block.accepted)) == (Closing.COMPLETE, 3)
+    assert len(chain.train()) == 4
+
+
+def test_a_round_that_a_restart_leaves_with_too_few_closes_at_once():
+    """MASK-4, MASK-8."""
+    chain = MaskedChain(trainers=3).record_keys()
+    chain.hear(MaskingKey, chain.restart_trainer(2))
+    chain.decide(*chain.train())
+    block = chain.commit(chain.genesis.initial_model)
+    assert (block.header.closing, block.header.unmasking) == (Closing.KEYS, None)
+    assert chain.outcomes() == [(0, "TOO_FEW"), (1, "TOO_FEW")]
+    assert len(chain.train()) == 3
+
+
+def test_a_trainer_that_has_left_and_may_not_return_yet_still_ends_a_stall():
+    """MASK-4."""
+    chain = MaskedChain(trainers=3).record_keys()
+    chain.announce(2, Status.STOPPED)
+    chain.decide(*chain.train(0, 1))
+    chain.expire()
+    assert chain.state.closed is None
+    chain.hear(MaskingKey, chain.restart_trainer(2))
+    assert chain.state.closed.template.closing is Closing.KEYS
+
+
+def test_one_validators_new_key_does_not_end_a_slow_round(chain):
+    """MASK-4."""
+    chain.hear(MaskingKey, chain.restart_validator(0))
+    chain.expire()
+    assert chain.state.closed is None
+    chain.hear(MaskingKey, chain.restart_validator(1))
+    assert chain.state.closed.template.closing is Closing.KEYS
+
+
+def test_a_header_states_no_norm_and_a_plain_one_does_not_count(chain):
+    """MASK-7."""
+    header = chain.train(0)[0]
+    assert header.norm == 0
+    fields = header.masking
+    for changes in ({"norm": 1}, {"masking": None}, {"masking": replace(fields, peaks=fields.peaks[1:])}):
+        with chain.refuses("ROUND-5"):
+            chain.vote(0, sign(replace(header, **changes), chain.trainers[0]))
+
+
+def test_weights_follow_the_levels_and_few_updates_make_a_shorter_step():
+    """MASK-8."""
+    chain = MaskedChain(trainers=6).record_keys()
+    fix_list(chain, 0, 1, 2)  # with 600 of 2,100 examples, and so less than half
+    shares = [item.share / 2**20 for item in finish(chain).body.decisions]
+    assert shares == pytest.approx([100 / 1050, 200 / 1050, 300 / 1050], abs=1e-4)
+
+
+def test_invalid_steps_before_their_turn(chain):
+    """MASK-9, MASK-10, MASK-11."""
+    masked = fix_list(chain)
+    certified = chain.fork()
+    certified.hear(Endorsement, *chain.validator_processes)
+    (shares,) = chain.validator_processes[0].show(certified.state)
+    who = chain.validators[0]
+    with chain.refuses("MASK-10"):
+        chain.send(shares)
+    with chain.refuses("MASK-11"):
+        chain.assess(by=[0])
+    with chain.refuses("MASK-9"):
+        chain.say(Endorsement(chain.state.chain, who.public_key, 2, bytes(32)), who)
+    with chain.refuses("MASK-9"):
+        chain.say(Endorsement(chain.state.chain, who.public_key, 3, masked.digest), who)
+    endorsement = chain.say(Endorsement(chain.state.chain, who.public_key, 2, masked.digest), who)
+    with chain.refuses("MASK-9"):
+        chain.send(endorsement)
+
+
+def test_invalid_shares_of_a_lying_validator_and_the_others_open_the_sum(chain):
+    """MASK-10."""
+    fix_list(chain, 0, 1, 2)
+    chain.hear(Endorsement, *chain.validator_processes[1:])
+    (shares,) = chain.validator_processes[0].show(chain.state)
+    first, *others = shares.items
+    for items in ([(bytes(32), *first[1:]), *others], [(*first[:3], bytes(32)), *others], others, [()] * 3):
+        with chain.refuses("MASK-10"):
+            chain.say(replace(shares, items=tuple(items)), chain.validators[0])
+    chain.hear(SeedShares, *chain.validator_processes[1:])
+    seeds = chain.state.scoring.body.unmasking.seeds
+    assert (len(seeds.added), len(seeds.subtracted)) == (6, 0), "three own seeds, and three with the last trainer"
+
+
+def spoil_boxes(chain, header, validators):
+    payload = chain.payloads[header.update_id]
+    boxes = bytes(128 * validators) + payload.chunks[0][128 * validators :]
+    chain.payloads[header.update_id] = replace(payload, chunks=(boxes, *payload.chunks[1:]))
+
+
+def test_one_false_box_is_logged_and_does_not_stop_the_round(chain, caplog):
+    """MASK-10."""
+    header = next(iter(fix_list(chain).headers.values()))
+    spoil_boxes(chain, header, 1)
+    assert len(finish(chain).accepted) == 4
+    assert f"Trainer {header.trainer.hex()[:8]} gave this validator false shares" in caplog.text
+
+
+def test_without_enough_shares_the_round_closes_at_a_deadline(chain):
+    """MASK-11."""
+    spoil_boxes(chain, next(iter(fix_list(chain).headers.values())), 2)
+    chain.open_sum()
+    assert chain.state.closed is None
+    chain.expire()
+    assert chain.commit(chain.genesis.initial_model).header.unmasking is None
+    assert {reason for _, reason in chain.outcomes()} == {"NOT_UNMASKED"}
+
+
+def test_masks_that_do_not_cancel_give_no_step(chain):
+    """MASK-11."""
+    first, *others = chain.train()
+    chain.decide(chain.spoil_masks(first), *others)
+    chain.open_sum()
+    assert {item.reason.name for item in chain.state.closed.body.decisions} == {"NOT_UNMASKED"}
+
+
+def test_a_block_commits_to_its_seeds(chain):
+    """MASK-11."""
+    fix_list(chain, 1, 2, 3)
+    block = finish(chain)
+    require_block_layout(encode(block))
+    assert find_body_defect(block.header, block.body) is None
+    for changed in (None, replace(block.body.unmasking, divisor=1)):
+        assert find_body_defect(block.header, replace(block.body, unmasking=changed))[0] == "MASK-11"
+
+
+@pytest.mark.parametrize(
+    ("scale", "loss", "lowest", "highest"),
+    [(2.0**8, 0.5, 10, 11), (2.0**8, 9.0, 1, 1), (2.0**-20, 9.0, -3, -3), (0.0, 0.5, 1, 1)],
+    ids=["they rise", "but not without a step", "they fall slowly", "zeros say nothing"],
+)
+def test_ranges_follow_the_updates(chain, scale, loss, lowest, highest):
+    """MASK-12."""
+    chain.scale = scale
+    fix_list(chain)
+    finish(chain, model=loss)
+    assert lowest <= chain.state.core.cohort.exponents[0] <= highest
+
+
+def test_clipped_values_are_counted_and_told_to_their_trainer(chain, caplog):
+    """MASK-7."""
+    chain.scale = 4.0
+    counts = []
+    chain.trainer_processes[0].node.on_clipped = counts.append
+    (header,) = chain.train(0)
+    clipped = int((abs(chain.plain[header.update_id][:5]) > 2).sum())
+    assert counts == [clipped] != [0]
+    assert f"clipped {clipped} of the 7 values in trainer 0's update for round 2" in caplog.text
+
+
+def test_many_tensors_share_segments():
+    """MASK-7."""
+    tensors = [TensorSpec(f"w{index}", (2,), "float32", "train") for index in range(130)]
+    model = ModelSpec((TensorSpec("v", (5,), "float32", "variance"), *tensors), 265, 100)
+    assert list_segment_ends(model) == (*range(6, 260, 6), 260, 265)
+
+
+@pytest.mark.parametrize(("short_loss", "backstop"), [(1.0, Backstop.SHORT_STEP), (1.001, Backstop.NO_STEP)])
+def test_a_short_step_must_not_raise_the_loss_at_all(chain, short_loss, backstop):
+    """MASK-14."""
+    fix_list(chain)
+    chain.open_sum()
+    chain.assess(model=5.0)
+    block = finish(chain, model=short_loss)
+    assert block.header.backstop is backstop
+    assert {own.scores for done in block.body.passes for own in done.measurements.values()} == {()}
