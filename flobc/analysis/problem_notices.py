@@ -30,7 +30,7 @@ from flobc.analysis.site_table import (
 )
 from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import Annotations, SiteNodes
-from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason
+from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Closing, Decision, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.joint_scoring import read_loss
 from flobc.protocol.messages import Fault, Treatment
@@ -81,6 +81,13 @@ _SMALL = {
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
     "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",
 }
+_MASKED_STALLS = {
+    "masked_steps": "the sum of the masked updates raised the loss, changed nothing or could not be unmasked. Unless "
+    "the model has stopped improving, a trainer sends garbage or --learning-rate is too high. With secure aggregation, "
+    "the chain cannot tell which trainer it is.",
+    "masking_keys": "a trainer or validator that the round needed had started again, with a new masking key. The "
+    "validators' logs name such a trainer, and its own log says why it stops.",
+}
 _OTHER_RULE = "If its data only differs, change --aggregator with flobc ops reconfigure."
 _PLAN_ADVICE = {
     "rule": _OTHER_RULE,
@@ -106,6 +113,7 @@ _ADVICE = {
     "trust": "Check the data of {}, whose updates get little weight.",
     "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
     "masked_steps": "Check the data and the code at every site, because the chain refuses most sums of masked updates.",
+    "masking_keys": "Find the trainer or validator that keeps starting again, because it costs the chain its rounds.",
     "misfit": "Check the codes, units and labels of {}, whose data the model does not fit.",
     "misfit_and_lost_share": "Check the codes, units and labels of {}, whose data gets a poor fit and little weight.",
     "long_first_update": "Check the units of {}, whose first update was far longer than the others.",
@@ -126,7 +134,7 @@ class BlockSymptoms:
     with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
     block. ``has_backstop``: whether the step was shortened although the model has learnt little. ``large_claims``:
     the claimed numbers of examples that are far above what counts. ``losses``: those of the parent's model.
-    ``is_sum_refused``: whether a sum of masked updates gave no step; None if the block has no such sum.
+    ``masked_stall``: the cause for which a round with secure aggregation left the model as it was.
     """
 
     height: int
@@ -138,7 +146,7 @@ class BlockSymptoms:
     opposed: tuple[bytes, ...]
     large_claims: Mapping[bytes, int] = field(default_factory=dict)
     losses: Losses | None = None
-    is_sum_refused: bool | None = None
+    masked_stall: str | None = None
 
 
 @dataclass(frozen=True)
@@ -203,6 +211,7 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         item.trainer: cause
         for item in body.decisions
         if item.trainer not in shares and (cause := _explain_exclusion(item)) is not None
+        if cause != "too_few" or block.header.closing is not Closing.KEYS  # that has its own notice
     }
     small = _find_small_shares(params.weights, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
@@ -215,12 +224,22 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         for item, size, counted in _list_sizes(params.weights, block)
         if params.weights.weight_by == "examples" and size > _LARGE_CLAIM * counted
     }
-    has_sum = body.unmasking is not None or any(item.reason is Reason.NOT_UNMASKED for item in body.decisions)
-    is_sum_refused = not shares if has_sum else None
+    masked_stall = _explain_masked_stall(block)
     losses = read_losses(block)
     return BlockSymptoms(
-        block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, is_sum_refused
+        block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, masked_stall
     )
+
+
+def _explain_masked_stall(block: Block) -> str | None:
+    body = block.body
+    if block.header.closing is Closing.KEYS:
+        return "masking_keys" if block.height > 1 else None
+    if body.unmasking is None:
+        return "masked_steps" if any(item.reason is Reason.NOT_UNMASKED for item in body.decisions) else None
+    # False peaks can widen the ranges until all updates are rounded to 0.
+    is_unchanged = all(own.model == own.parent for done in body.passes[-1:] for own in done.measurements.values())
+    return "masked_steps" if is_unchanged or block.header.backstop is Backstop.NO_STEP else None
 
 
 def _has_learnt(block: Block) -> bool:
@@ -235,18 +254,18 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     mappings = (signs.left_out, signs.small, signs.large_claims)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    flags = [signs.is_scored, signs.has_backstop, signs.is_sum_refused]
+    flags = [signs.is_scored, signs.has_backstop, signs.masked_stall]
     return json.dumps([signs.height, *flags, values, keys, signs.losses])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, is_sum_refused, values, keys, losses = json.loads(text)
+    height, is_scored, has_backstop, masked_stall, values, keys, losses = json.loads(text)
     left_out, small, large_claims = ({bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values)
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
     losses = losses and Losses(*losses)
     return BlockSymptoms(
-        height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, is_sum_refused
+        height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, masked_stall
     )
 
 
@@ -310,7 +329,7 @@ def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> li
     }
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
-    return (_find_refused_sums(recent) or _find_backstop(recent)) + of_sites + others + _find_large_claims(recent)
+    return (_find_masked_stalls(recent) or _find_backstop(recent)) + of_sites + others + _find_large_claims(recent)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -329,17 +348,15 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
     return notices
 
 
-def _find_refused_sums(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Unlike a short step, this needs a notice however much the model has learnt, because nothing else will end it."""
-    refusals = [signs.is_sum_refused for signs in recent if signs.is_sum_refused is not None]
-    if not is_repeated(sum(refusals), len(refusals)):
+    causes = Counter(signs.masked_stall for signs in recent if signs.masked_stall)
+    if not is_repeated(causes.total(), len(recent)):
         return []
-    sentences = (
-        f"The model took no step in {sum(refusals)} of the last {len(refusals)} rounds, because the sum of the masked "
-        "updates raised the loss or could not be unmasked. Unless the model has stopped improving, a trainer sends "
-        "garbage or --learning-rate is too high. With secure aggregation, the chain cannot tell which trainer it is."
-    )
-    return [Notice("backstop", "masked_steps", (), sentences)]
+    ((cause, _),) = causes.most_common(1)
+    because = "because" if len(causes) == 1 else "mostly because"
+    what = f"The model took no step in {causes.total()} of the last {len(recent)} rounds"
+    return [Notice("backstop", cause, (), f"{what}, {because} {_MASKED_STALLS[cause]}")]
 
 
 def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:

@@ -24,6 +24,8 @@ def describe_collusion(params: ChainParams, validators: Iterable[int]) -> str:
     """Return what secure aggregation reveals, with the weakest of these numbers of validators (spec/MASK.md)."""
     colluders = min(2 * get_quorum(count) - count for count in validators)
     minimum = params.sync.min_updates
+    invited = ", which the owner of the invitations can create" if params.admission.mode == "invite" else ""
     return (
-        f"only sums of at least {minimum} are readable, unless {colluders} validators or {minimum - 1} trainers collude"
+        f"only sums of at least {minimum} are readable, unless {colluders} validators collude, or {minimum - 1} "
+        f"trainers{invited}; sums with and without a trainer can reveal its update"
     )

@@ -32,6 +32,7 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient
@@ -421,6 +422,7 @@ class Verification:
 
     def _check_model(self, block: Block) -> None:
         defect = find_result_defect(self._params, self._parent, block)
+        defect = defect or find_unmasking_defect(self._params, block.body)
         if defect is not None:
             raise VerificationError(block.height, *defect)
         self._parent = block.header

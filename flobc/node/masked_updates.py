@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from fractions import Fraction
 from typing import NamedTuple
@@ -16,7 +15,7 @@ from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.encoding import tagged
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.masking import MAX_PEAK, PEAK_BITS, Party, Seeds, Unmasking, deal, list_segment_ends, mask_peaks
+from flobc.protocol.masking import Party, Seeds, Unmasking, deal, encode_peak, list_segment_ends, mask_peaks
 from flobc.protocol.messages import MaskedFields
 from flobc.task_api.model_spec import build_layout
 from flobc.task_api.task import Vector
@@ -50,10 +49,9 @@ def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold:
     noise = np.random.default_rng(list(trainer.masking.derive_secret(tagged("Rounding", trainer.base))))
     chunks, largest, clipped = coding.quantize(update, cohort.exponents, cohort.trainers[trainer.key].levels, noise)
     for_each(range(len(chunks)), lambda index: _add_masks(coding, index, chunks[index], dealing.seeds))
-    peaks = [
-        min(math.ceil(math.ldexp(magnitude**2, PEAK_BITS - 2 * exponent)), MAX_PEAK)
-        for magnitude, exponent in zip(largest, cohort.exponents, strict=True)
-    ]
+    # Not from the generator of the rounding: sums of peaks are public, and its outputs can be predicted from others.
+    secrets = (trainer.masking.derive_secret(tagged("Peak", trainer.base + bytes([at]))) for at in range(len(largest)))
+    peaks = map(encode_peak, largest, cohort.exponents, (int.from_bytes(each[:8]) for each in secrets))
     fields = MaskedFields(dealing.share_digests, mask_peaks([*peaks, 0], dealing.seeds))
     return MaskedUpdate((dealing.boxes, *map(bytes, chunks)), fields, clipped)
 

@@ -30,6 +30,7 @@ from flobc.node.payload_encryption import ReadingStores
 from flobc.node.validator_jobs import Scorer
 from flobc.ports.stores import SealStore
 from flobc.ports.telemetry import mark
+from flobc.protocol.consensus.cohorts import is_new_key
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity, short_id
@@ -129,7 +130,11 @@ class ValidatorNode:
     def on_announcement(self, record: Announcement) -> None:
         """Register that a trainer leaves, returns or has a new masking key. It enters the log when it applies."""
         if isinstance(record, MaskingKey):
-            self._set_masking(on_announced(self._role.masking, self._state, record))
+            masking = on_announced(self._role.masking, self._state, record)
+            had_key = record.member in self._state.core.masking_keys
+            if masking is not self._role.masking and had_key and is_new_key(self._state, record):
+                logger.info("Trainer %s has started again, with a new masking key.", short_id(record.member))
+            self._set_masking(masking)
         else:
             self._role = rules.on_presence(self._role, self._state, record)
 

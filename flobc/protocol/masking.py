@@ -14,6 +14,7 @@ mask of an *own* seed, which validators open only for the updates in the sum. Fo
 from __future__ import annotations
 
 import hashlib
+import math
 import struct
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -26,9 +27,13 @@ from flobc.protocol.secret_sharing import SCALAR_BYTES, derive_scalar, split_sec
 
 SEGMENTS_PER_KIND = 64
 """Each segment takes 8 bytes of an update's header, and a batch of votes must have room for a whole cohort's."""
-PEAK_BITS = 28
-"""A peak is the square of a ratio, in units of 2^-28. So it tells apart ratios from 2^-14 to 2^14."""
-MAX_PEAK = 1 << 2 * PEAK_BITS
+HEADROOM_BITS = 2
+"""The next range is at least 4 times the largest number of the last updates, so that values are seldom clipped."""
+MAX_CHANGE = 4
+"""A range changes by at most a factor of 2^4, because one round says little about a small tensor."""
+_BITS_PER_CHANGE = 7
+"""Nine changes then fit into a peak. One sum in 128 asks for half the range, which the headroom absorbs."""
+MAX_EXPONENT = 60
 FIRST_EXPONENT = 1
 """The first range of trained tensors is 2. Few updates are larger, and four trainers still resolve steps of 0.0001."""
 FIRST_STATISTICS_EXPONENT = 10
@@ -191,6 +196,33 @@ def _apply_box_key(secret: bytes, data: bytes) -> bytes:
 
 def _derive_key(tag: str, body: bytes) -> bytes:
     return hashlib.sha512(tagged(tag, body)).digest()[:32]
+
+
+def encode_peak(largest: float, exponent: int, random: int) -> int:
+    """Return the peak of a segment with the range 2^``exponent``, whose largest magnitude is ``largest`` (MASK-7).
+
+    A peak is 64 ``random`` bits, of which the lowest are 0: the fewer, the wider the range that the trainer needs. So
+    a sum of peaks is as random as the one with the fewest zeros, and tells nothing about the others. A sum of the
+    magnitudes would not do: beside the sum of the updates, it would be a second equation for a tensor of one number.
+
+    **Source**: the private maximum of Prio; Corrigan-Gibbs and Boneh, NSDI 2017 (arXiv 1703.06255).
+
+    >>> peaks = [encode_peak(largest, 1, random=0x9E3779B97F4A7C15) for largest in (0.0, 0.1, 0.9)]
+    >>> [decode_peak(peak) for peak in peaks], decode_peak(sum(peaks) % 2**64)
+    ([0, -2, 1], 1)
+    """
+    if not largest:
+        return 0
+    change = max(-MAX_CHANGE, min(math.ceil(math.log2(largest)) + HEADROOM_BITS - exponent, MAX_CHANGE))
+    return (random << 64 - _BITS_PER_CHANGE * (change + MAX_CHANGE + 1)) % 2**64
+
+
+def decode_peak(peak: int) -> int:
+    """Return the change of a range's exponent for which a sum of peaks asks; 0 if no update has moved (MASK-12)."""
+    if not peak:
+        return 0
+    zeros = (peak & -peak).bit_length() - 1
+    return min((63 - zeros) // _BITS_PER_CHANGE - MAX_CHANGE, MAX_CHANGE)
 
 
 def mask_peaks(peaks: Sequence[int], seeds: Seeds) -> tuple[int, ...]:

@@ -49,7 +49,7 @@ _DATASET = """\
   {name}:
     path: {path}
     # min_patients: 5  # nothing that the site publishes describes fewer
-    # require_secure_aggregation: true  # train only in studies in which nobody can read this site's updates
+    # require_secure_aggregation: true  # train only in studies that reveal only sums of the sites' updates
     # epsilon: 8  # the privacy budget of all studies together
     # Standing consent, such as {{code: none, from: [north], min_sites: 3}}. A steward decides about other studies.
     approve: [{rules}]

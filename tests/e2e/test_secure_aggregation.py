@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import zipfile
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -13,6 +14,7 @@ import flobc
 from examples.numpy_task import task as numpy_task
 from flobc.cli.main import main
 from flobc.errors import UsageError
+from flobc.node.masked_updates import mask_update
 from flobc.protocol.blocks import Backstop
 from tests.support.simulations import simulate_text
 
@@ -55,7 +57,8 @@ def test_anyone_recomputes_the_models_and_notices_a_changed_masked_update(tmp_pa
     report = json.loads(capsys.readouterr().out)
     assert report["recomputed"] == [1, 2, 3]
     assert report["readers"] == (
-        "masked, and not scored; only sums of at least 3 are readable, unless 2 validators or 2 trainers collude"
+        "masked, and not scored; only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers; "
+        "sums with and without a trainer can reveal its update"
     )
     with zipfile.ZipFile(export) as source, zipfile.ZipFile(tmp_path / "changed.flobc.zip", "w") as changed:
         assert "secrets.json" not in source.namelist()
@@ -91,6 +94,34 @@ def test_garbage_stays_out_of_the_model_and_the_notice_names_nobody():
     assert "the chain cannot tell which trainer it is" in notice.sentences
     assert result.tests[12].loss <= 1.01 * result.tests[0].loss
     assert [block.header.backstop for block in result.blocks[-6:]] == [Backstop.NO_STEP] * 6
+
+
+def send_random_bytes(masked):
+    random = np.random.default_rng(list(masked.fields.share_digests[0]))
+    return masked._replace(chunks=(masked.chunks[0], *(random.bytes(len(chunk)) for chunk in masked.chunks[1:])))
+
+
+def ask_for_wider_ranges(masked):
+    *peaks, zero = masked.fields.peaks
+    return masked._replace(fields=replace(masked.fields, peaks=(*(peak ^ 2 for peak in peaks), zero)))
+
+
+@pytest.mark.parametrize("spoil", [send_random_bytes, ask_for_wider_ranges])
+def test_a_trainer_that_breaks_the_rules_of_masking_leaves_the_model_and_causes_a_notice(spoil, monkeypatch):
+    """MASK-12, MASK-14. It begins after three steps."""
+    bases = []
+
+    def mask_badly(coding, update, trainer, threshold):
+        masked = mask_update(coding, update, trainer, threshold)
+        if trainer.key != min(trainer.cohort.trainers):
+            return masked
+        bases.append(trainer.base)
+        return spoil(masked) if len(bases) > 3 else masked
+
+    monkeypatch.setattr("flobc.node.trainer.mask_update", mask_badly)
+    result = flobc.run(task=TASK, rounds=20, **MASKED)
+    assert result.tests[20].loss <= 1.05 * result.tests[4].loss
+    assert [notice.cause for notice in result.list_notices()] == ["masked_steps"]
 
 
 def test_a_trainer_that_crashes_costs_one_deadline_and_returns():

@@ -54,7 +54,7 @@ def test_a_study_finishes_without_a_killed_site_and_anyone_recomputes_its_models
             sites.wait_for(name, "hidden")
             sites.run(f"flobc study approve hidden --digest {digest} --dir {name}")
         review = " ".join(sites.run("flobc study show hidden --dir west").split())
-        assert "masked: only sums of at least 3 are readable, unless 2 validators or 2 trainers collude" in review
+        assert "masked: only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers;" in review
 
         log = tmp_path / "west/studies/hidden/work/trainer.log"
         sites.wait_for("west", "hidden", lambda view: view.progress)

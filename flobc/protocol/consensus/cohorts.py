@@ -17,18 +17,13 @@ from flobc.protocol.blocks import Body
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState, CoreState, MaskingKeyEntry
 from flobc.protocol.identity import validate_public_key
-from flobc.protocol.masking import PEAK_BITS, Cohort, CohortTrainer
+from flobc.protocol.masking import MAX_EXPONENT, Cohort, CohortTrainer, decode_peak
 from flobc.protocol.messages import MaskingKey
 from flobc.protocol.params import MAX_MASKING_TRAINERS, ChainParams
 from flobc.protocol.trust import WEIGHT_ONE, Standing, compute_weights, get_agreed_sizes
 
 LEVELS = 2**15 - 1 - MAX_MASKING_TRAINERS
 """The trainers divide so many levels by weight. Each gets at least one, and their sum fits into 16 signed bits."""
-HEADROOM_BITS = 2
-"""The next range is at least 4 times the largest number of the last updates, so that values are seldom clipped."""
-MAX_FALL_BITS = 4
-"""A range falls to no less than a sixteenth, because one quiet round says little about a small tensor."""
-MAX_EXPONENT = 60
 
 
 def is_new_key(state: ChainState, record: MaskingKey) -> bool:
@@ -68,17 +63,18 @@ def needs_new_cohort(state: ChainState) -> bool:
     if (cohort := core.cohort) is None:
         return False
     new = {member for member, entry in core.masking_keys.items() if cohort.get_masking_key(member) != entry.key}
-    # An absent trainer may have to wait for some blocks before it returns, and only its new key lets it make one.
-    present = {key for key, entry in core.trainers.items() if key in new or not entry.status.is_absent}
+    decided = state.round_view.decided_trainers
+    # An absent trainer may have to wait for some blocks before it returns. So each sign of its life counts.
+    alive = new.union(decided)
+    present = {key for key, entry in core.trainers.items() if key in alive or not entry.status.is_absent}
     validators = core.masking_keys.keys() & state.validators
     minimum = state.params.sync.min_updates
     if len(present & core.masking_keys.keys()) < minimum or len(validators) < state.quorum:
         return False
-    decided = state.round_view.decided_trainers
     gains_trainer = len(decided) < minimum and not new.isdisjoint(core.trainers)
     if not gains_trainer and len(validators - new) >= state.quorum:
         return False
-    return core.step > 0 or (len(validators) == len(state.validators) and present <= new.union(decided))
+    return core.step > 0 or (len(validators) == len(state.validators) and present <= alive)
 
 
 def draw_cohort(core: CoreState, configuration: Configuration, body: Body) -> CoreState:
@@ -110,18 +106,14 @@ def _compute_levels(params: ChainParams, core: CoreState, trainers: dict[bytes, 
 
 
 def _compute_exponents(exponents: tuple[int, ...], body: Body) -> tuple[int, ...]:
-    """Return the exponents of the next ranges (MASK-12).
-
-    The root of a sum of squares is at least the largest term. So it bounds every update, and names none.
-    """
+    """Return the exponents of the next ranges (MASK-12)."""
     if body.unmasking is None:
         return exponents
     # Garbage must not widen the ranges, or honest updates would be rounded to noise after it has stopped.
-    highest_change = 2 * MAX_EXPONENT if any(item.is_aggregated for item in body.decisions) else 0
+    has_step = any(item.is_aggregated for item in body.decisions)
 
     def follow(exponent: int, peak: int) -> int:
-        wanted = HEADROOM_BITS + ((peak - 1).bit_length() + 1) // 2 - PEAK_BITS // 2
-        change = max(-MAX_FALL_BITS, min(wanted, highest_change)) if peak else 0
+        change = decode_peak(peak) if has_step else min(decode_peak(peak), 0)
         return max(-MAX_EXPONENT, min(exponent + change, MAX_EXPONENT))
 
     return tuple(map(follow, exponents, body.unmasking.peaks))

@@ -216,6 +216,7 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
         oldest_base=oldest_base,
         norm_bounds=bounds,
         recent_losses={key: losses for key, losses in core.recent_losses.items() if key in validators},
+        lowest_losses={key: loss for key, loss in core.lowest_losses.items() if key in validators},
         absent=tuple(key for key in core.absent if key in validators),
         forgotten={key: number for key, number in core.forgotten.items() if key in validators},
         forgotten_before=get_agreed_height(state),

@@ -16,6 +16,7 @@ from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
+from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_step_refused
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest
@@ -139,6 +140,8 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     passes = (*scoring.body.passes, done)
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
+    if state.params.secure_aggregation:
+        is_refused = is_masked_step_refused(state, done, is_regression=is_refused)
     if is_refused and state.core.backoff < MAX_PASSES:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, shortest))
@@ -155,7 +158,8 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     elif not has_risen(state.params.scoring, done.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
     final = replace(scoring, body=body, current=done)
-    return replace(state, core=replace(state.core, recent_losses=recent), scoring=final), True
+    core = end_masked_round(state.core, done) if state.params.secure_aggregation else state.core
+    return replace(state, core=replace(core, recent_losses=recent), scoring=final), True
 
 
 def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:
@@ -164,10 +168,6 @@ def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> b
     # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
     has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
     if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_MARGINS):
-        return True
-    # A 32nd of garbage often stays within the limit, and no score would ever remove its sender (MASK-14).
-    is_unscored_rest = state.params.secure_aggregation and done.backstop is Backstop.SHORT_STEP
-    if is_unscored_rest and has_risen(params, done.measurements, count_doubted(len(state.validators))):
         return True
     has_statistics = state.genesis.model.count("train") < state.genesis.model.size
     return is_regression(

@@ -185,7 +185,8 @@ class CoreState:
     - ``previous_model``: the model from which the last closed round started (JOINT-3).
 
     With secure aggregation, ``masking_keys`` has each member's newest key, and ``cohort`` is that of the last closed
-    round's block (MASK-3). On other chains, ``cohort`` is None.
+    round's block (MASK-3). ``lowest_losses`` has each validator's lowest loss of a parent (MASK-14). On other
+    chains, ``cohort`` is None.
 
     The other fields serve reconfiguration:
 
@@ -233,6 +234,7 @@ class CoreState:
     grace_timeouts: tuple[Key, ...] = ()
     masking_keys: dict[Key, MaskingKeyEntry] = dataclasses.field(default_factory=dict)
     cohort: Cohort | None = None
+    lowest_losses: dict[Key, U32] = dataclasses.field(default_factory=dict)
 
 
 @dataclasses.dataclass(frozen=True)

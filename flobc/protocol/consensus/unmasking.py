@@ -14,8 +14,9 @@ do not come in time, or do not remove the masks, the round closes without a step
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import zip_longest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Body, Closing, Reason
@@ -23,9 +24,19 @@ from flobc.protocol.consensus.scoring_phase import plan_pass
 from flobc.protocol.consensus.state import ChainState, MaskedList, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import set_decisions
 from flobc.protocol.encoding import tagged
-from flobc.protocol.masking import Cohort, Unmasking, compute_share_digest, list_opened, mask_peaks, sort_seeds
+from flobc.protocol.masking import (
+    MAX_EXPONENT,
+    Cohort,
+    Seeds,
+    Unmasking,
+    compute_share_digest,
+    list_opened,
+    mask_peaks,
+    sort_seeds,
+)
 from flobc.protocol.messages import Endorsement, SeedShares, UpdateHeader
 from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import ChainParams
 from flobc.protocol.secret_sharing import combine_shares
 from flobc.protocol.trust import WEIGHT_ONE
 
@@ -140,6 +151,25 @@ def _open_sum(masked: MaskedList, quorum: int) -> Unmasking | None:
             if opened[place]:
                 found.append((trainer, other, combine_shares({holder: item[place] for holder, item in items})))
     seeds = sort_seeds(found)
-    stated = (header.masking.peaks for header in masked.headers.values() if header.masking is not None)
-    *peaks, zero = mask_peaks([sum(column) for column in zip(*stated, strict=True)], seeds.negate())
+    *peaks, zero = _open_peaks(masked.headers.values(), seeds)
     return None if zero else Unmasking(seeds, cohort.exponents, masked.divisor, tuple(peaks))
+
+
+def _open_peaks(headers: Iterable[UpdateHeader], seeds: Seeds) -> tuple[int, ...]:
+    stated = (header.masking.peaks for header in headers if header.masking is not None)
+    return mask_peaks([sum(column) for column in zip_longest(*stated, fillvalue=0)], seeds.negate())
+
+
+def find_unmasking_defect(params: ChainParams, body: Body) -> tuple[str, str] | None:
+    """Return why no log can give the sum that a body has opened, as (rule id, reason), or None (MASK-8..MASK-12)."""
+    if (unmasking := body.unmasking) is None:
+        return None
+    pairs = zip(body.decisions, body.headers, strict=True)
+    listed = [header for item, header in pairs if item.reason in (Reason.ACCEPTED, Reason.BACKSTOP)]
+    if len(listed) < params.sync.min_updates:
+        return "MASK-8", f"the block opens a sum of {len(listed)} updates, and the minimum is {params.sync.min_updates}"
+    if _open_peaks(listed, unmasking.seeds) != (*unmasking.peaks, 0):
+        return "MASK-11", "the block's seeds do not remove the masks of its updates"
+    if any(abs(exponent) > MAX_EXPONENT for exponent in unmasking.exponents):
+        return "MASK-12", f"a range is not within 2^-{MAX_EXPONENT} and 2^{MAX_EXPONENT}"
+    return None

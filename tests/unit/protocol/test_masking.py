@@ -10,15 +10,17 @@ import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from flobc.adapters.grpc.clients import require_block_layout
+from flobc.analysis.problem_notices import NoticeWatch
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Backstop, Closing, find_body_defect
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
+from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import ModelSpec, TensorSpec
-from flobc.protocol.masking import SEGMENTS_PER_KIND, Seeds, list_segment_ends
+from flobc.protocol.masking import SEGMENTS_PER_KIND, Seeds, decode_peak, encode_peak, list_segment_ends
 from flobc.protocol.messages import (
     Endorsement,
     Fault,
@@ -215,6 +217,35 @@ def test_a_trainer_that_has_left_and_may_not_return_yet_still_ends_a_stall():
     assert chain.state.closed.template.closing is Closing.KEYS
 
 
+def test_a_slow_trainer_that_may_not_return_yet_counts_by_its_update(chain):
+    """MASK-4. Without it, the chain would wait for the trainer that has stopped, although three are alive."""
+    slow = chain.trainers[3].public_key
+    while (status := chain.state.core.trainers[slow].status) is not Status.MISSING:
+        if status is Status.OVERDUE:
+            chain.announce(3, Status.PRESENT)
+        fix_list(chain, 0, 1, 2)
+        finish(chain)
+    chain.announce(2, Status.STOPPED)
+    chain.hear(MaskingKey, chain.restart_trainer(0))
+    chain.decide(*chain.train(1, 3))
+    assert chain.state.closed.template.closing is Closing.KEYS
+
+
+def test_a_trainer_that_keeps_starting_again_causes_a_notice_that_blames_no_other(caplog):
+    """MASK-4."""
+    chain = MaskedChain(trainers=3).record_keys()
+    for _ in range(6):
+        chain.decide(*chain.train(1, 2))
+        (record,) = chain.restart_trainer(0).show(chain.state)
+        with caplog.at_level("INFO"):
+            chain.validator_processes[0].node.on_announcement(record)
+        chain.send(record)
+        chain.commit(chain.genesis.initial_model)
+    (notice,) = NoticeWatch(chain.state.params, chain.blocks).list_notices()
+    assert (notice.cause, notice.parties) == ("masking_keys", ())
+    assert caplog.text.count(f"Trainer {record.member.hex()[:8]} has started again") == 6
+
+
 def test_one_validators_new_key_does_not_end_a_slow_round(chain):
     """MASK-4."""
     chain.hear(MaskingKey, chain.restart_validator(0))
@@ -318,9 +349,37 @@ def test_a_block_commits_to_its_seeds(chain):
         assert find_body_defect(block.header, replace(block.body, unmasking=changed))[0] == "MASK-11"
 
 
+def test_a_verifier_without_the_log_notices_what_cannot_have_opened_a_sum(chain):
+    """MASK-8, MASK-11, MASK-12."""
+    fix_list(chain, 1, 2, 3)
+    body = finish(chain).body
+    params, unmasking = chain.state.params, body.unmasking
+    assert find_unmasking_defect(params, body) is None
+    assert find_unmasking_defect(build_masked_params(min_updates=4), body)[0] == "MASK-8"
+    for rule, changes in (
+        ("MASK-11", {"seeds": replace(unmasking.seeds, added=unmasking.seeds.added[1:])}),
+        ("MASK-11", {"peaks": (0,) * len(unmasking.peaks)}),
+        ("MASK-12", {"exponents": (61, *unmasking.exponents[1:])}),
+    ):
+        assert find_unmasking_defect(params, replace(body, unmasking=replace(unmasking, **changes)))[0] == rule
+
+
+def test_a_sum_of_peaks_tells_only_the_widest_range_that_a_trainer_needs():
+    """MASK-7. Whatever the other trainers need, the sums are the same 128 numbers, each as often."""
+
+    def list_sums(*others):
+        rest = sum(encode_peak(largest, 1, 0x9E3779B97F4A7C15) for largest in others)
+        return sorted((encode_peak(0.03, 1, random) + rest) % 2**64 for random in range(128))
+
+    assert list_sums() == list_sums(0.02, 0.03) == list_sums(0.0, 1e-9) == [at << 57 for at in range(128)]
+    needs = {1e-9: -4, 0.03: -4, 0.04: -3, 0.5: 0, 0.51: 1, 8.0: 4, 1e30: 4}
+    assert {largest: decode_peak(encode_peak(largest, 1, 1)) for largest in needs} == needs
+    assert decode_peak(1) == 4, "a forged peak asks for no more"
+
+
 @pytest.mark.parametrize(
     ("scale", "loss", "lowest", "highest"),
-    [(2.0**8, 0.5, 10, 11), (2.0**8, 9.0, 1, 1), (2.0**-20, 9.0, -3, -3), (0.0, 0.5, 1, 1)],
+    [(2.0**8, 0.5, 4, 5), (2.0**8, 9.0, 1, 1), (2.0**-20, 9.0, -3, -3), (0.0, 0.5, 1, 1)],
     ids=["they rise", "but not without a step", "they fall slowly", "zeros say nothing"],
 )
 def test_ranges_follow_the_updates(chain, scale, loss, lowest, highest):
@@ -349,12 +408,47 @@ def test_many_tensors_share_segments():
     assert list_segment_ends(model) == (*range(6, 260, 6), 260, 265)
 
 
-@pytest.mark.parametrize(("short_loss", "backstop"), [(1.0, Backstop.SHORT_STEP), (1.001, Backstop.NO_STEP)])
-def test_a_short_step_must_not_raise_the_loss_at_all(chain, short_loss, backstop):
-    """MASK-14."""
+def assess_each(chain, losses):
+    """Let each validator state its losses of the parent and of the model. A constant answer has the loss 9."""
+    for validator, (parent, model) in enumerate(losses):
+        chain.assess(by=[validator], parent=parent, model=model, constant=9.0)
+
+
+def run_round(chain, *passes):
+    """Return the backstop of a round with these losses in its passes. The last ones are repeated."""
     fix_list(chain)
     chain.open_sum()
-    chain.assess(model=5.0)
-    block = finish(chain, model=short_loss)
-    assert block.header.backstop is backstop
-    assert {own.scores for done in block.body.passes for own in done.measurements.values()} == {()}
+    for losses in itertools.chain(passes, itertools.repeat(passes[-1])):
+        if chain.state.scoring is None:
+            return chain.commit().header.backstop
+        assess_each(chain, losses)
+
+
+@pytest.mark.parametrize(
+    ("models", "backstop"),
+    [
+        ((1.0, 1.0, 1.0, 1.0), Backstop.SHORT_STEP),
+        ((0.9, 0.9, 0.9, 1.2), Backstop.SHORT_STEP),
+        ((0.9, 0.9, 0.9, 1.4), Backstop.NO_STEP),
+        ((0.1, 0.9, 1.001, 1.001), Backstop.NO_STEP),
+    ],
+    ids=["no change", "one loses less than the others gain", "one loses more", "two lose"],
+)
+def test_a_short_step_must_lower_the_total_loss_and_raise_that_of_few_validators(chain, models, backstop):
+    """MASK-14."""
+    assert run_round(chain, [(1.0, 5.0)] * 4, [(1.0, model) for model in models]) is backstop
+    assert {own.scores for done in chain.blocks[-1].body.passes for own in done.measurements.values()} == {()}
+
+
+def test_one_validators_gain_costs_the_others_an_eighth_of_their_progress_in_all(chain):
+    """MASK-14. Their progress is 8, so their loss may rise from 1 to 2."""
+    backstops = [run_round(chain, [(8.0, 1.0), *[(loss, loss + 0.375)] * 3]) for loss in (1.0, 1.375, 1.75)]
+    assert backstops == [Backstop.NONE, Backstop.NONE, Backstop.NO_STEP]
+    assert chain.state.core.backoff == 1, "the next round begins with a step of full length"
+
+
+@pytest.mark.parametrize(("gain", "changes"), [(1.0, {}), (7.0, {"lone_validator_ppm": 0})])
+def test_one_validators_gain_does_not_count_if_it_is_too_small_or_not_believed(gain, changes):
+    """MASK-14."""
+    chain = MaskedChain(**changes).record_keys()
+    assert run_round(chain, [(8.0, 8.0 - gain), *[(1.0, 1.375)] * 3]) is Backstop.NO_STEP
