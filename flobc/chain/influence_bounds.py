@@ -94,6 +94,8 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
     """Return the influence of one trainer and of a third of them as a clause, or why no figure holds."""
     if not trainers:
         return "not known without trainers"
+    if params.secure_aggregation:
+        return "no limit, because nobody can check the weight or the length of a masked update"
     if params.aggregation.rule != "weighted_mean":
         return "not known, because the aggregation rule changes the weights"
     if params.sync.participation_ppm < PPM:

@@ -110,6 +110,16 @@ def read_figures(genesis: Genesis, header: Header) -> dict[str, float]:
     return {name: value / SCORE_ONE for name, value in stated.items() if value is not None}
 
 
+def has_scores(genesis: Genesis) -> bool:
+    """Return whether a chain's votes and decisions have real scores. Those of masked updates are placeholders."""
+    return not genesis.params.secure_aggregation
+
+
+def read_score(genesis: Genesis, decision: Decision) -> float | None:
+    """Return an update's score from -1 to 1, or None if the chain has no scores."""
+    return decision.score / SCORE_ONE if has_scores(genesis) else None
+
+
 def summarize_block(
     genesis: Genesis, block: Block, log_bytes: int = 0, test: Mapping[str, float] | None = None
 ) -> BlockSummary:
@@ -152,7 +162,7 @@ class TrainerSummary:
         accepted: the number of its accepted updates.
         rejected: the number of its rejected updates.
         last_outcome: how the newest block decided its update; see ``describe_outcome``.
-        last_score: that update's score from -1 to 1, or None if there is no such update.
+        last_score: that update's score from -1 to 1, or None if there is no such update or no score.
         last_weight: that update's share of the aggregate.
     """
 
@@ -212,7 +222,7 @@ class TrainerTotals:
                     accepted=self._accepted[key],
                     rejected=self._rejected[key],
                     last_outcome=describe_outcome(decision),
-                    last_score=None if decision is None else decision.score / SCORE_ONE,
+                    last_score=None if decision is None else read_score(state.genesis, decision),
                     last_weight=0.0 if decision is None else decision.share / WEIGHT_ONE,
                 )
             )
@@ -264,10 +274,10 @@ def describe_block(genesis: Genesis, block: Block) -> dict[str, object]:
         "metric_name": summary.metric_name,
         "metric": summary.metric,
         "seals": len(block.certificate),
-        "accepted": [describe_decision(item) for item in block.accepted],
-        "rejected": [describe_decision(item) for item in block.rejected],
+        "accepted": [describe_decision(genesis, item) for item in block.accepted],
+        "rejected": [describe_decision(genesis, item) for item in block.rejected],
         "unused": [
-            describe_decision(item)
+            describe_decision(genesis, item)
             for item in block.body.decisions
             if item.is_left_out or item.reason in (Reason.SUPERSEDED, Reason.DUPLICATE)
         ],
@@ -275,14 +285,14 @@ def describe_block(genesis: Genesis, block: Block) -> dict[str, object]:
     }
 
 
-def describe_decision(decision: Decision) -> dict[str, object]:
+def describe_decision(genesis: Genesis, decision: Decision) -> dict[str, object]:
     """Return one decision as JSON data. ``weight`` is the update's real share of the round's aggregate."""
     return {
         "update": decision.update.hex(),
         "trainer": decision.trainer.hex(),
         "base_height": decision.base_height,
         "k": decision.k,
-        "score": decision.score / SCORE_ONE,
+        "score": read_score(genesis, decision),
         "reason": describe_outcome(decision),
         "staleness": decision.staleness,
         "weight": decision.share / WEIGHT_ONE,

@@ -155,9 +155,14 @@ class Queries:
         return [row["outcome"] for row in rows]
 
     def count_missed(self, trainer: bytes) -> tuple[int, int]:
-        """Return how many valid blocks have no update of a trainer, and the number of all valid blocks."""
+        """Return how many valid blocks lack an update of a trainer, and the number of all valid blocks.
+
+        A block that only records masking keys needs no update (MASK-4).
+        """
         (row,) = self._index.select(
-            "SELECT TOTAL(height NOT IN (SELECT height FROM updates WHERE trainer = ?)), COUNT(*) FROM signs", trainer
+            "SELECT TOTAL(closing != 'keys' AND height NOT IN (SELECT height FROM updates WHERE trainer = ?)), COUNT(*)"
+            " FROM signs JOIN blocks USING (height)",
+            trainer,
         )
         return int(row[0]), row[1]
 

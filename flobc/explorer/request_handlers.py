@@ -16,6 +16,7 @@ from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Re
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
 from flobc.chain.influence_bounds import describe_influence
+from flobc.chain.update_readers import describe_readers
 from flobc.errors import VerificationError
 from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult
@@ -125,7 +126,8 @@ class Pages:
         core = explorer.follower.core
         trainers = explorer.reader.genesis.trainers if core is None else core.trainers
         influence = describe_influence(explorer.configuration.params, trainers)
-        return self._answer("overview.html", live=explorer.render_live(), influence=influence)
+        readers = describe_readers(explorer.reader.genesis, explorer.reader.light_client.reconfigurations)
+        return self._answer("overview.html", live=explorer.render_live(), influence=influence, readers=readers)
 
     async def health(self, _: Request) -> Response:
         """The evidence behind the overview's line of health and its notices."""
@@ -247,7 +249,7 @@ class Pages:
         trust = [(row["height"], 100 * row["share"]) for row in self._queries.read_trust_curve(key)]
         curve = self._queries.read_weight_curve(key)
         weight = [(row["height"], 100 * row["weight"] / WEIGHT_ONE) for row in curve]
-        score = [(row["height"], row["score"] / SCORE_ONE) for row in curve]
+        score = [(row["height"], row["score"] / SCORE_ONE) for row in curve if row["score"] is not None]
         return self._answer(
             "trainer.html",
             key=key,

@@ -27,7 +27,7 @@ from flobc.analysis.contribution import estimate_block
 from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
 from flobc.analysis.site_table import read_block_figures
 from flobc.chain import summary
-from flobc.chain.summary import explain_outcome
+from flobc.chain.summary import explain_outcome, has_scores
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, compute_header_digest
 from flobc.protocol.configuration import Configuration, get_first_configuration
@@ -42,7 +42,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 8
+FORMAT = 9
 """Increase this with every change of the tables or of their content."""
 _MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -223,6 +223,7 @@ class Index:
 
     def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
         self._first = get_first_configuration(genesis)
+        self._has_scores = has_scores(genesis)
         self._file = IndexFile(directory, get_chain_id(genesis))
         self._path = self._file.path
         is_kept = self._file.open_or_clear()
@@ -344,7 +345,7 @@ class Index:
                     _fit(item.base_height),
                     item.k,
                     describe_outcome(item),
-                    item.score,
+                    self._keep_score(item.score),
                     item.staleness,
                     item.share,
                     *size,
@@ -356,8 +357,12 @@ class Index:
         self._writer.executemany(
             "INSERT INTO outcomes VALUES (?, ?, 1, ?) ON CONFLICT DO UPDATE SET"
             " number = number + 1, score = score + excluded.score",
-            [(item.trainer, describe_outcome(item), item.score) for item in body.decisions],
+            [(item.trainer, describe_outcome(item), self._keep_score(item.score)) for item in body.decisions],
         )
+
+    def _keep_score(self, value: int) -> int | None:
+        """Return a score or a distance of scores, or None if the chain has no scores. Sums of None stay None."""
+        return value if self._has_scores else None
 
     def _add_trust(self, entry: IndexedBlock) -> None:
         core = entry.core
@@ -386,7 +391,7 @@ class Index:
                 key,
                 entry.height,
                 len(trainer_votes),
-                sum(distance for distance, _ in trainer_votes) // len(trainer_votes) if trainer_votes else None,
+                self._keep_score(sum(gap for gap, _ in trainer_votes) // len(trainer_votes)) if trainer_votes else None,
                 compute_lower_median([elapsed for _, elapsed in trainer_votes]) if trainer_votes else None,
                 key in sealed,
             )
@@ -398,7 +403,7 @@ class Index:
             " votes = votes + excluded.votes, sealed = sealed + excluded.sealed, voted = voted + excluded.voted,"
             " distance = distance + excluded.distance, elapsed_ms = elapsed_ms + excluded.elapsed_ms",
             [
-                (key, number, seal, distance is not None, distance or 0, elapsed or 0)
+                (key, number, seal, elapsed is not None, self._keep_score(distance or 0), elapsed or 0)
                 for key, _, number, distance, elapsed, seal in rows
             ],
         )

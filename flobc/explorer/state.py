@@ -21,6 +21,7 @@ from flobc.analysis.site_tests import SiteTests
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
+from flobc.chain.summary import has_scores
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.contributions_and_notices import IndexedSites, find_losses, list_loss_advice, read_notices
 from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
@@ -181,6 +182,7 @@ class Explorer:
         self._templates.globals |= {
             "chain": get_chain_id(genesis),
             "genesis": genesis,
+            "has_scores": has_scores(genesis),
             "metric_title": title,
             "get_quorum": get_quorum,
             "count_doubted": count_doubted,

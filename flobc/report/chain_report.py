@@ -30,6 +30,7 @@ from flobc.chain.summary import (
     get_trust_shares,
     summarize_block,
 )
+from flobc.chain.update_readers import describe_readers
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.chain_metric import ChainMetric
@@ -68,6 +69,7 @@ class ChainSummary:
     scheme: str
     policy: str
     rule: str
+    readers: str
     blocks: tuple[BlockSummary, ...]
     trainers: tuple[TrainerSummary, ...]
     outcomes: dict[str, int]
@@ -96,7 +98,6 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     """Read a chain's log and return the data of its report.
 
     ``progress`` is called after each block with the number of finished blocks and of all blocks.
-
     **Raises** DataError if the chain is damaged, or if its log lacks the records of the newest blocks.
     """
     genesis = reader.genesis
@@ -139,6 +140,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         scheme=state.params.sync.scheme,
         policy=state.params.trust.policy,
         rule=state.params.aggregation.rule,
+        readers=describe_readers(genesis, reader.light_client.reconfigurations),
         blocks=tuple(rows),
         trainers=tuple(totals.summarize(state, keys)),
         outcomes=dict(outcomes.most_common()),
@@ -233,6 +235,7 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "scheme": summary.scheme,
         "policy": summary.policy,
         "rule": summary.rule,
+        "readers": summary.readers,
         "blocks": blocks,
         "trainers": [row | {"trust": curve} for row, curve in zip(trainers, curves, strict=True)],
         "sites": summary.sites and asdict(summary.sites),
@@ -412,6 +415,7 @@ def _build_summary(summary: ChainSummary) -> list[str]:
         ("task", summary.task),
         ("trainers, validators", f"{len(summary.trainers)}, {summary.validators}"),
         ("synchronisation, trust, rule", f"{summary.scheme}, {summary.policy}, {summary.rule}"),
+        ("updates", summary.readers),
         ("blocks", str(len(summary.blocks))),
         ("head", f"`{summary.head}`"),
         (f"test {_name(metric)} of the last model", f"{tests[-1][0]:{form}}" if tests else "not measured"),

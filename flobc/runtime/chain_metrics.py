@@ -13,6 +13,7 @@ from flobc.analysis.contribution import Account, ContributionTotals, estimate_bl
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_spent import compute_spending
+from flobc.chain.summary import has_scores
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators
@@ -118,7 +119,7 @@ class TrustGauges:
             self._meter.clear("flobc_model_metric")  # the last value is that of an older model
         else:
             self._meter.set("flobc_model_metric", value / SCORE_ONE, metric=state.genesis.metric_name)
-        if decisions:
+        if decisions and has_scores(state.genesis):
             scores = sorted(decision.score for decision in decisions)
             self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
         self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.share for decision in decisions))

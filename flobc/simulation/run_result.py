@@ -27,6 +27,7 @@ from flobc.chain.summary import (
     describe_outcome,
     explain_outcome,
     get_trust_shares,
+    read_score,
     summarize_block,
 )
 from flobc.chain.verification import VerifyReport, verify_chain
@@ -39,7 +40,6 @@ from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.simulation.steering import get_training
 from flobc.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
@@ -152,7 +152,7 @@ class RunResult:
                     {
                         "height": step.committed.height,
                         "trainer": number,
-                        "score": decision.score / SCORE_ONE,
+                        "score": read_score(reader.genesis, decision),
                         "weight": decision.share / WEIGHT_ONE,
                         "trust": shares.get(decision.trainer),
                         "outcome": describe_outcome(decision),

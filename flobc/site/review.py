@@ -402,7 +402,8 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     else:
         is_encrypted = params.payloads == "encrypted"
         yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
-    yield "scores go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
+    figures = "figures" if params.secure_aggregation else "scores"
+    yield f"{figures} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
     yield "models go to", "the sites that take part, and whomever they pass them on to"
 
 

@@ -16,7 +16,7 @@ from flobc.chain.local_system_directory import is_system_directory, list_process
 from flobc.chain.offchain_metadata import Annotations, find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
-from flobc.chain.summary import read_figures
+from flobc.chain.summary import has_scores, read_figures
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.model_report import print_site_figures
@@ -163,7 +163,7 @@ def describe_chain(
         "secure_aggregation": params.secure_aggregation,
         "scoring": params.scoring.mode,
         **({"lone_validator": params.scoring.lone_validator_ppm / PPM} if params.scoring.mode == "joint" else {}),
-        "score_metric": params.scoring.metric,
+        **({"score_metric": params.scoring.metric} if has_scores(genesis) else {}),
         **describe_trainers(params, genesis.trainers if attendance is None else attendance.trainers),
         **({} if attendance is None else {"trainers_taking_part": attendance.taking_part}),
         **({} if core is None else describe_forgetting(core)),

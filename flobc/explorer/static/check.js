@@ -28,6 +28,9 @@ function requireMillionths(values) {
   }
 }
 
+// A masked update has no score. Its decision has a placeholder, which pages show as a dash.
+const isScore = (shown, { score, fault }) => (shown === "-" ? score === 0 || fault !== 0 : isMillionths(shown, score));
+
 function requireRows(decisions) {
   const rows = [...document.querySelectorAll("[data-row]")];
   require(rows.length === decisions.length, "this page shows another number of updates than the signed block");
@@ -36,7 +39,7 @@ function requireRows(decisions) {
     const [update, , base, outcome, score, weight, staleness, explanation] = [...row.cells].map((cell) => cell.textContent.trim());
     const trainer = row.cells[1].querySelector("code").textContent; // its name is not part of the chain
     const same = decision.update.startsWith(update) && decision.trainer.startsWith(trainer) && base === decision.base_height
-      && outcome === describeOutcome(decision) && isMillionths(score, decision.score) && isWeight(weight, decision.share)
+      && outcome === describeOutcome(decision) && isScore(score, decision) && isWeight(weight, decision.share)
       && staleness === String(decision.staleness) && explanation === decision.explanation;
     require(same, `this page shows update ${update} with other values than the signed block`);
   });
