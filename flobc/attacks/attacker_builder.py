@@ -27,6 +27,8 @@ from flobc.task_api.task import Examples, Task, Vector
 Know = Callable[[Train], AttackerKnowledge]
 _MAX_CLAIM = 2**64 - 1
 """The largest number of examples that a header can hold."""
+_GARBAGE = 100
+"""The deviation of the noise that replaces invalid numbers in a masked update. It fills any usual range."""
 
 
 def build_attacker(
@@ -63,6 +65,9 @@ class _AttackingMaker(UpdateMaker):
         try:
             return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
         except PayloadFault:  # an honest trainer would publish nothing, but validators must also reject garbage
+            if coding.genesis.params.secure_aggregation:  # any bytes are valid masked numbers, so garbage is noise
+                noise = np.random.default_rng(training.seed).normal(0, _GARBAGE, len(base)).astype(np.float32)
+                return make_update(coding, base, noise, None, None, candidate=None)
             bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
             chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, coding.codec) for each in bounds)
             return EncodedUpdate(chunks, 0, None)

@@ -127,8 +127,8 @@ def require_complete(report: VerifyReport) -> None:
             report.certificate_only[0],
             "full verification",
             f"the updates of {count_blocks(report.certificate_only)} are not stored, or cannot be read here, so "
-            "their models could not be recomputed; verify without --full, give the secrets that a validator has stored "
-            "with --secrets, or verify a copy with readable updates (flobc chain export --readable).",
+            "their models could not be recomputed; verify without --full, or verify a copy with all updates. If they "
+            "are encrypted, give a validator's --secrets, or use flobc chain export --readable.",
         )
 
 

@@ -88,10 +88,10 @@ def describe_round(report: RoundReport, test: TestReport | None) -> str:
     block = report.block
     level = Backstop[block.backstop.upper()]
     backstop = f"  backstop: {BACKSTOPS[level]}" if level else ""
-    return (
-        f"round {block.height}/{report.rounds}  {block.accepted} accepted, {block.num_rejected} rejected  "
-        f"test {shown}  {report.seconds:.1f} s{backstop}"
-    )
+    updates = f"{block.accepted} accepted, {block.num_rejected} rejected"
+    if block.closing == "keys":
+        updates = "masking keys recorded"
+    return f"round {block.height}/{report.rounds}  {updates}  test {shown}  {report.seconds:.1f} s{backstop}"
 
 
 def list_values(index: int, trainer: TrainerSummary, attack: str | None) -> tuple[Any, ...]:

@@ -163,6 +163,11 @@ def list_warnings(result: RunResult) -> list[str]:
             *list_sentences(result.list_notices(), Annotations(result.names, sites=result.site_nodes)),
             *result.advice,
         ]
+    if result.state.params.secure_aggregation:
+        return [
+            "The model took no step, because each sum of masked updates made it worse or could not be unmasked. Try a "
+            "lower --learning-rate. If a trainer sends garbage, the chain cannot tell which one it is."
+        ]
     return [
         "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
         "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "

@@ -34,6 +34,8 @@ _SHARE = "_ppm"
 _DURATION = "_ms"
 _NORM_BITS = 24
 _PLACES = {"micro": 6, "pico": 12}
+_FIXED_BY_MASKING = ("sync", "scoring", "trust", "aggregator", "codec")
+"""Rules that secure aggregation leaves no choice about (MASK-1), so no message may advise another one."""
 
 
 @dataclass(frozen=True)
@@ -118,6 +120,8 @@ class Parameter:
         if unmet is None:
             return None
         other = PARAMETERS[unmet.parameter]
+        if values["secure_aggregation"] and other.name in _FIXED_BY_MASKING:
+            return f"{self.flag} has no effect with --secure-aggregation; leave it out."
         fitting = [each for each in other.kind.choices if (each in unmet.values) != unmet.is_negated]
         remedy = f"choose {other.flag} {' or '.join(fitting)}" if fitting else f"set {other.flag}"
         failure = unmet.failure or f"with {other.flag} {other.show(values[other.name])}; leave it out, or {remedy}"

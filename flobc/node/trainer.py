@@ -310,11 +310,12 @@ class TrainerNode:
         key = member.identity.public_key
         noise_key = learning.noise_key or member.identity
         states = learning.states
+        settings = decode_train_settings(state.configuration.training).at_round(duty.base_height)
         training = Training(
             duty.model,
             start,
             member.shard,
-            decode_train_settings(state.configuration.training).at_round(duty.base_height),
+            replace(settings, first_round=2) if state.params.secure_aggregation else settings,  # MASK-4
             seed,
             encodes=True,
             load_residual=self._load_residual,

@@ -50,6 +50,7 @@ class TrainSettings:
         validation_examples: How many of its examples a validator uses in a round. 0 means all for a small model, and
             a sample that suits the trainers' work for a large one (`flobc docs sizing`).
         round: The round that trains, from 1. FLoBC sets it.
+        first_round: The chain's first round that trains: 1, or 2 with secure aggregation. FLoBC sets it.
 
     **Raises** UsageError if a value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
 
@@ -83,6 +84,7 @@ class TrainSettings:
     validation_examples: int = declare(0, "examples that a validator uses; 0: all, but a sample for a large model")
     round: int = field(default=0, compare=False, repr=False)
     """Number of the round that trains, from 1, or 0 for no particular round. Users cannot set it."""
+    first_round: int = field(default=1, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.optimizer not in get_args(OptimizerName):

@@ -55,7 +55,7 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
             )
             # A task's defaults may merely describe its loop. These two are requests wherever they are set.
             is_request = name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_own(task)[name]
-            if settings.round == 1 and is_request:
+            if settings.round == settings.first_round and is_request:
                 raise UsageError(sentence)
             warn_once(sentence)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import zipfile
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -88,9 +89,28 @@ def test_garbage_stays_out_of_the_model_and_the_notice_names_nobody():
     result = flobc.run(task=TASK, rounds=12, attack="gaussian:std=100@25%", server_optimizer="none", **MASKED)
     (notice,) = [notice for notice in result.list_notices() if notice.kind == "backstop"]
     assert notice.parties == ()
+    assert {row["score"] for row in result.updates} == {None}
     assert "the chain cannot tell which trainer it is" in notice.sentences
     assert result.tests[12].loss <= 1.01 * result.tests[0].loss
     assert [block.header.backstop for block in result.blocks[-6:]] == [Backstop.NO_STEP] * 6
+
+
+def test_a_run_explains_its_first_round_and_why_it_learnt_nothing(tmp_path, capsys):
+    """The attack ``nan`` has no invalid numbers to send, so it sends noise."""
+    options = f"--task {TASK} --secure-aggregation --trainers 3 --rounds 2 --workers 1 --dir {tmp_path}"
+    assert main(["run", *options.split(), "--attack", "nan@1"]) == 0
+    said = " ".join(capsys.readouterr().err.split())
+    assert "round 1/2 masking keys recorded" in said
+    assert "The model took no step, because each sum of masked updates made it worse" in said
+
+
+def test_the_checks_of_a_first_training_also_happen_after_a_round_of_keys():
+    def ignore_settings(model, batches, settings):
+        model[0].bias.data += 0.1
+
+    task = replace(build_normalized_task(), train_model=ignore_settings)
+    with pytest.raises(UsageError, match=r"does not read settings\.clip_norm"):
+        flobc.run(task=task, rounds=2, clip_norm=1, **MASKED)
 
 
 def test_a_trainer_that_crashes_costs_one_deadline_and_returns():
@@ -111,6 +131,8 @@ def test_a_trainer_that_crashes_costs_one_deadline_and_returns():
         ({"aggregator": "median"}, "needs --aggregator weighted_mean, because nobody can read a single update"),
         ({"codec": "sparse"}, "needs --codec int16"),
         ({"sync": "bap"}, "needs --sync bsp"),
+        ({"max_staleness": 2}, "--max-staleness has no effect with --secure-aggregation; leave it out.$"),
+        ({"known_to_differ": "0"}, "--known-to-differ has no effect with --secure-aggregation; leave it out.$"),
         ({"scoring": "joint"}, "needs --scoring none"),
         ({"trainers": 2}, "needs at least 3 trainers"),
         ({"trainers": 65}, "needs at most 64 trainers"),

@@ -382,7 +382,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
             arranged = self._arrange(self._hook(replica, batches.select()), len(examples) // settings.batch_size)
             loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
-        if settings.batch_size == settings.round == 1 and abs(loss) < _NO_LOSS:
+        if settings.batch_size == 1 and settings.round == settings.first_round and abs(loss) < _NO_LOSS:
             logger.warning("The loss of each single example is 0; if it compares examples, raise --batch-size.")
         return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
 

@@ -97,7 +97,7 @@ class TransformersLoop(LibraryLoop):
     def _compare_batch_size(self, used: int, settings: TrainSettings) -> None:
         if settings.batch_size == used:
             return
-        if settings.batch_size != self.defaults.batch_size and settings.round == 1:
+        if settings.batch_size != self.defaults.batch_size and settings.round == settings.first_round:
             raise UsageError(f"--batch-size has no effect, because the Trainer makes batches of {used}; leave it out.")
         warn_once(
             f"The chain states the batch size {settings.batch_size}, but the Trainer uses {used}; give the task "

@@ -209,7 +209,7 @@ class ScriptTask:
             raise UsageError(f"FLoBC does not know the epochs of {self.name}; give the length of a round as --steps.")
         node = self._find_node(examples)
         is_trainer = node.role == "trainer"
-        if is_trainer and not node.newest_round and settings.round > 1:
+        if is_trainer and not node.newest_round and settings.round > settings.first_round:
             logger.warning(
                 "%s begins in round %d, with a new optimizer and schedule unless it resumes from its own checkpoint.",
                 self._name_node(node),
