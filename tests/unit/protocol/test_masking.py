@@ -20,6 +20,7 @@ from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import ModelSpec, TensorSpec
+from flobc.protocol.joint_scoring import RECENT_ROUNDS
 from flobc.protocol.masking import SEGMENTS_PER_KIND, Seeds, decode_peak, encode_peak, list_segment_ends
 from flobc.protocol.messages import (
     Endorsement,
@@ -237,6 +238,7 @@ def test_a_trainer_that_keeps_starting_again_causes_a_notice_that_blames_no_othe
     for _ in range(6):
         chain.decide(*chain.train(1, 2))
         (record,) = chain.restart_trainer(0).show(chain.state)
+        chain.validator_processes[0].show(chain.state)
         with caplog.at_level("INFO"):
             chain.validator_processes[0].node.on_announcement(record)
         chain.send(record)
@@ -418,10 +420,17 @@ def run_round(chain, *passes):
     """Return the backstop of a round with these losses in its passes. The last ones are repeated."""
     fix_list(chain)
     chain.open_sum()
-    for losses in itertools.chain(passes, itertools.repeat(passes[-1])):
-        if chain.state.scoring is None:
-            return chain.commit().header.backstop
-        assess_each(chain, losses)
+    stated = itertools.chain(passes, itertools.repeat(passes[-1]))
+    while chain.state.scoring is not None:
+        assess_each(chain, next(stated))
+    return chain.commit().header.backstop
+
+
+def settle(chain):
+    """Return the chain after the rounds in which running statistics may still raise the loss (JOINT-8)."""
+    for _ in range(RECENT_ROUNDS):
+        run_round(chain, [(8.0, 8.0), *[(1.0, 1.0)] * 3])
+    return chain
 
 
 @pytest.mark.parametrize(
@@ -442,6 +451,7 @@ def test_a_short_step_must_lower_the_total_loss_and_raise_that_of_few_validators
 
 def test_one_validators_gain_costs_the_others_an_eighth_of_their_progress_in_all(chain):
     """MASK-14. Their progress is 8, so their loss may rise from 1 to 2."""
+    settle(chain)
     backstops = [run_round(chain, [(8.0, 1.0), *[(loss, loss + 0.375)] * 3]) for loss in (1.0, 1.375, 1.75)]
     assert backstops == [Backstop.NONE, Backstop.NONE, Backstop.NO_STEP]
     assert chain.state.core.backoff == 1, "the next round begins with a step of full length"
@@ -450,5 +460,5 @@ def test_one_validators_gain_costs_the_others_an_eighth_of_their_progress_in_all
 @pytest.mark.parametrize(("gain", "changes"), [(1.0, {}), (7.0, {"lone_validator_ppm": 0})])
 def test_one_validators_gain_does_not_count_if_it_is_too_small_or_not_believed(gain, changes):
     """MASK-14."""
-    chain = MaskedChain(**changes).record_keys()
+    chain = settle(MaskedChain(**changes).record_keys())
     assert run_round(chain, [(8.0, 8.0 - gain), *[(1.0, 1.375)] * 3]) is Backstop.NO_STEP
