@@ -14,8 +14,11 @@ from typing import cast
 import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
+from flobc.node.masked_updates import build_masked_coding
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
-from flobc.numerics.flat_vectors import BaseModel
+from flobc.numerics.codecs.quantization import EncoderInput, encode_floats
+from flobc.numerics.flat_vectors import NO_MODEL, NOTHING, BaseModel
+from flobc.numerics.numba_support import checked
 from flobc.privacy.default_generators import secret_defaults
 from flobc.privacy.dp_sgd import Mechanism, train_privately
 from flobc.privacy.secret_seed import SecretSeed
@@ -34,8 +37,8 @@ from flobc.task_api.unread_settings import requiring_reads
 class UpdateCoding:
     """How the genesis of a chain says that updates are computed and encoded.
 
-    ``is_open``: whether the chunks are published as they are. If not, they are encrypted or masked first, and hashed
-    only then.
+    ``is_open``: whether the chunks are published as they are. If not, they are encrypted first, and hashed only then.
+    ``masked``: the layout of masked updates, or None without secure aggregation.
     ``mechanism``: how updates hide single examples, or None if they do not (PRIV-12).
     """
 
@@ -45,7 +48,8 @@ class UpdateCoding:
         self.layout = steps.layout
         self.codec = steps.codec
         self.chunk_size = genesis.model.chunk_size
-        self.is_open = genesis.params.payloads == "open" and not genesis.params.secure_aggregation
+        self.is_open = genesis.params.payloads == "open"
+        self.masked = build_masked_coding(genesis) if genesis.params.secure_aggregation else None
         self.mechanism = find_mechanism(genesis)
 
 
@@ -218,9 +222,14 @@ def make_update(
     """Encode ``vector`` minus ``subtracted`` as an update of ``base``.
 
     If ``candidate`` is given, write the model that validators score to it. A writeable ``residual`` is overwritten.
+    With secure aggregation, the result is one chunk of float32 numbers, which the trainer rounds when it masks them.
 
-    **Raises** PayloadFault if the numbers cannot be encoded.
+    **Shapes**: (D,) each. **Raises** PayloadFault if the numbers cannot be encoded.
     """
+    if coding.masked is not None:
+        vector = checked(vector, np.float32, coding.layout.size, "vector")
+        update = EncoderInput(vector, NO_MODEL if subtracted is None else subtracted, NOTHING).compute()
+        return EncodedUpdate((encode_floats(update),), 0, None)
     # The scored part of a private update depends on its norm, which is not known before (PRIV-18).
     is_known = candidate is not None and coding.mechanism is None
     base_model = BaseModel(base, find_probe_shift(coding.genesis, 0), candidate) if is_known else None

@@ -32,10 +32,11 @@ from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training, load_nothing
-from flobc.node.masked_updates import MaskedUpdate, build_masked_coding, derive_masking_key, mask_update
+from flobc.node.masked_updates import MaskedUpdate, derive_masking_key, mask_update
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
-from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update
+from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.numerics.codecs.quantization import decode_floats
 from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
@@ -44,7 +45,7 @@ from flobc.protocol.consensus.presence import may_return
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
-from flobc.protocol.masking import Cohort, Party
+from flobc.protocol.masking import Party
 from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
@@ -390,11 +391,11 @@ class TrainerNode:
         made = member.maker.make(duty, training, base, trained)
         if made is None:
             return _NOTHING
-        masked = None if state.core.cohort is None else self._mask(made, state, state.core.cohort)
+        masked = self._mask(made, state)
         if masked is not None:
             made = EncodedUpdate(masked.chunks, 0, None)
         chunks: Sequence[bytes] = made.chunks
-        if masked is None and not learning.engine.coding.is_open:
+        if not learning.engine.coding.is_open:
             context = build_context(state.chain, member.identity.public_key, duty.base_height, duty.k)
             chunks = encrypt_chunks(chunks, member.identity, context, get_recipients(state, duty.base_height))
         digests = made.digests or tuple(for_each(chunks, chunk_digest))
@@ -421,14 +422,15 @@ class TrainerNode:
         clipped = 0 if masked is None else masked.clipped
         return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state, clipped)
 
-    def _mask(self, made: EncodedUpdate, state: ChainState, cohort: Cohort) -> MaskedUpdate:
-        """Mask an update from the head of ``state``. This runs on a worker thread."""
-        if self._masking is None:
-            raise LocalProtocolError("MASK-5", "a trainer with a masking key", "one without")
-        coding = self._learning.engine.coding
-        update = decode_update(made.chunks, coding.layout, coding.codec, coding.chunk_size).update
-        party = Party(self._member.identity.public_key, self._masking, state.head_digest, cohort)
-        return mask_update(build_masked_coding(state.genesis), update, party, state.quorum)
+    def _mask(self, made: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
+        """Mask an update from the head of ``state``, if the chain has secure aggregation. A worker thread runs this."""
+        coding = self._learning.engine.coding.masked
+        if coding is None:
+            return None
+        if self._masking is None or state.core.cohort is None:
+            raise LocalProtocolError("MASK-5", "a masking key and a cohort", "a trainer that lacks one")
+        party = Party(self._member.identity.public_key, self._masking, state.head_digest, state.core.cohort)
+        return mask_update(coding, decode_floats(memoryview(made.chunks[0])), party, state.quorum)
 
     def _on_trained(self, duty: Train, result: LocalResult) -> None:
         if duty is not self._current:

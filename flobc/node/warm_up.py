@@ -35,8 +35,7 @@ def warm_up_trainer(genesis: Genesis) -> None:
 
 def warm_up_validator(genesis: Genesis) -> None:
     """Compile the kernels that check, score and aggregate updates under the params of the genesis."""
-    # A masked sum needs no kernel, and its step the same ones as any other.
-    tiny, model = _shrink(replace(genesis, params=replace(genesis.params, secure_aggregation=False)))
+    tiny, model = _shrink(genesis)
     encoded = _encode(tiny, model)
     chunks = encoded.chunks
     zeros = bytes(32)
@@ -58,7 +57,8 @@ def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:
     spec = ModelSpec((TensorSpec("weight", (_SIZE,), "float32", "train"),), _SIZE, genesis.model.chunk_size)
     model = np.zeros(_SIZE, np.float32)
     model.flags.writeable = False  # like a stored model; numba compiles separately for such arrays
-    return replace(genesis, model=spec), model
+    # A masked sum needs no kernel, and its step the same ones as any other.
+    return replace(genesis, model=spec, params=replace(genesis.params, secure_aggregation=False)), model
 
 
 def _encode(genesis: Genesis, model: Vector) -> EncodedUpdate:

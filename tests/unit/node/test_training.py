@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from flobc.errors import UsageError
-from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, finish_training, train_updates
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.tasks import get_task
@@ -104,3 +104,15 @@ def test_a_method_of_a_task_is_never_called_for_its_name_alone() -> None:
             pytest.fail("no capability declares this method")
 
     assert train(Named()).update is not None
+
+
+def test_an_update_that_will_be_masked_is_not_rounded_before() -> None:
+    """MASK-7."""
+    genesis = PREPARED.genesis
+    coding = UpdateCoding(replace(genesis, params=replace(genesis.params, secure_aggregation=True)))
+    vector = np.random.default_rng(0).normal(size=len(BASE)).astype(np.float32)
+    update = finish_training(coding, BASE, TRAINING, vector).update
+    assert update is not None
+    assert update.chunks == ((vector - BASE).tobytes(),)
+    vector[-1] = np.nan
+    assert finish_training(coding, BASE, TRAINING, vector).update is None
