@@ -358,6 +358,14 @@ def _has_site_sizes(values: Given) -> bool:
     return bool(is_open and values["partition"] == "groups" and values["trainers"] <= MAX_AGREED_SIZES)
 
 
+def explain_masking_minimum(member: str) -> str:
+    """Return why secure aggregation needs more of these members, as the first part of a sentence."""
+    return (
+        f"Secure aggregation needs at least {MIN_MASKED_UPDATES} {member}s that train in each round, because a sum of "
+        f"two shows each {member} the other's update"
+    )
+
+
 def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
     """Check what no single value shows. **Raises** ParameterError."""
     _validate_training(values, asked)
@@ -368,11 +376,7 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
             "rounds", "With secure aggregation, the first round only records the masking keys; give --rounds 2 or more."
         )
     if values["secure_aggregation"] and values["admission"] == "allowlist" and values["trainers"] < MIN_MASKED_UPDATES:
-        raise ParameterError(
-            "trainers",
-            f"Secure aggregation needs at least {MIN_MASKED_UPDATES} trainers, because a sum of two shows each the "
-            "other's update.",
-        )
+        raise ParameterError("trainers", f"{explain_masking_minimum('trainer')}; raise --trainers.")
     is_by_site = values["validator_partition"] == BY_SITE
     if is_by_site and values["validators"] != values["trainers"]:
         raise ParameterError(

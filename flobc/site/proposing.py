@@ -14,7 +14,7 @@ from flobc.config.parameters import Given
 from flobc.data.task_uri import TaskUri
 from flobc.errors import UsageError
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
-from flobc.preparation.resolve import resolve
+from flobc.preparation.resolve import explain_masking_minimum, resolve
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.params import MIN_MASKED_UPDATES
 from flobc.results.disclosure import release
@@ -162,10 +162,7 @@ def _count_min_sites(terms: Terms, counted: list[Card], *, is_masked: bool) -> i
     if min_sites > len(counted):
         raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
     if is_masked and min_sites < MIN_MASKED_UPDATES:
-        raise UsageError(
-            f"Secure aggregation needs a training with at least {MIN_MASKED_UPDATES} sites in each round, because a "
-            "sum of two shows each site the other's update; invite more sites, or raise --min-sites."
-        )
+        raise UsageError(f"{explain_masking_minimum('site')}; invite more sites, or raise --min-sites.")
     return min_sites
 
 

@@ -20,7 +20,7 @@ from flobc.cli.main import main
 from flobc.data.column_encoding import Column
 from flobc.data.table_encoding import Label, TableEncoding
 from flobc.data.task_uri import TaskUri
-from flobc.errors import VerificationError
+from flobc.errors import UsageError, VerificationError
 from flobc.results.figures import parse_figures
 from flobc.results.methods import describe_inputs, describe_split, describe_task
 from flobc.site.audit_log import AUDIT_LOG, read_entries
@@ -403,6 +403,13 @@ def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path,
     assert {site.name: site.figures.performance.patients for site in results.sites if site.is_external} == SIZES
     replace_text(folder / "studies/cv-west/reports/west.json", '"patients": 90', '"patients": 91')
     assert main(["verify", str(folder)]) == 3
+
+
+def test_invalid_study_whose_masked_sums_may_have_two_sites(sites):
+    """MASK-1."""
+    terms = Terms("relapse", "Try", "patients", sites.now_s + 1000, min_sites=2)
+    with pytest.raises(UsageError, match=r"needs at least 3 sites .* raise --min-sites"):
+        build_proposal(sites.federation.newest, terms, "digits", {"secure_aggregation": True}, Sample())
 
 
 def test_a_validators_data_is_checked_on_the_validators_device(sites):
