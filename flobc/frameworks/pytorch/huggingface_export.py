@@ -35,7 +35,7 @@ from flobc.frameworks.pytorch.huggingface_files import (
 )
 from flobc.frameworks.pytorch.model_factory import copy_sharing_frozen, free_modules, has_large_base
 from flobc.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, observe
-from flobc.task_api.model_files import compute_file_digest
+from flobc.task_api.model_files import ADAPTER_CONFIG, compute_file_digest
 
 _CHANGING_BASE = ("pissa", "olora", "corda", "lora_ga")
 """Initialisations of LoRA that subtract the first adapter from the base model."""
@@ -259,9 +259,17 @@ def _write_card(saved: SavedModel, usage: str) -> None:
     library = "peft" if "PeftModel" in usage else "transformers"
     metadata = ["---", f"library_name: {library}", *[f"base_model: {name}"] * is_on_hub, "tags: [flobc]", "---"]
     origin = f"`{name}`{f' at revision `{revision}`' if is_on_hub else ''}" if name else "built by the task's code"
+    is_local = Path(name).is_absolute()
+    if is_local:  # the card is published, and the path is the site's own
+        origin = f"the local folder `{Path(name).name}`"
     trained = "An adapter of peft was trained." if saved.has_adapter else "There is no adapter."
     text = (
         f"## Base model\n\nThe base model is {origin}. {trained} The export loaded this folder as follows, and got the "
         f"outputs of the chain's model. Other ways may give other outputs.\n\n```python\n{usage}\n```"
     )
+    if is_local and saved.has_adapter:
+        text += (
+            f"\n\n`{ADAPTER_CONFIG}` has the base's absolute path. Where peft needs the base on another machine, copy "
+            "this folder, and set `base_model_name_or_path` in the copy."
+        )
     (saved.directory / "README.md").write_text("\n".join(metadata) + f"\n\n{text}\n", encoding="utf-8")

@@ -156,6 +156,9 @@ def test_the_adapter_holds_the_layers_that_the_checkpoint_lacks(tmp_path, archit
     expected, tokens = train_and_save(task, tmp_path / "out")
     loaded = peft.AutoPeftModelForSequenceClassification.from_pretrained(tmp_path / "out").eval()
     torch.testing.assert_close(loaded(input_ids=tokens).logits, expected)
+    files = (file for file in (tmp_path / "out").rglob("*") if file.is_file())
+    assert [file.name for file in files if bytes(tmp_path) in file.read_bytes()] == ["adapter_config.json"]
+    assert "`adapter_config.json` has the base's absolute path" in (tmp_path / "out" / "README.md").read_text()
 
 
 def test_invalid_export_that_loads_as_another_model(tmp_path):
