@@ -344,6 +344,10 @@ class ExportableTask(Protocol):
         """Write a folder that the model's library can load."""
 
 
+REHEARSAL_MOVE = 0.05
+"""A new adapter has no effect, so a rehearsal moves the weights about as far as a fine-tuning does."""
+
+
 class RehearsingTask(Protocol):
     """A task that tries its export before a chain is created, and before a site consents to a study."""
 

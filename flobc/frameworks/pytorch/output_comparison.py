@@ -15,6 +15,7 @@ from torch import Tensor, nn
 
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.model_factory import ModuleState, compute_digest, view_as_floats
+from flobc.task_api.capabilities import REHEARSAL_MOVE
 
 CHECK_SEED = 0xC4EC
 """Any seed but that of the chain's modules, so that a check notices tensors that a builder or loader draws."""
@@ -23,8 +24,6 @@ HALF_TOLERANCE = 0.05
 """The share of the outputs' norm that rounding can explain, with float32 and with 16 bits."""
 _KEPT_OUTPUTS = 1 << 20
 """Of a larger output, only a regular sample is compared, because the logits of long texts take gigabytes."""
-_MOVE = 0.05
-"""About as far as fine-tuning moves an adapter's weights, and far above the tolerance."""
 
 Run = Callable[[nn.Module], Any]
 """A function that returns a module's outputs for a few examples."""
@@ -79,7 +78,7 @@ def move_weights(module: nn.Module) -> nn.Module:
     """Change the trained weights at random, as a training would. A new adapter has no effect, and so shows no fault."""
     generator = torch.Generator().manual_seed(CHECK_SEED)
     for weight in (view_as_floats(each.detach()) for each in module.parameters() if each.requires_grad):
-        noise = torch.randn(weight.shape, generator=generator).mul_(_MOVE).to(weight)
+        noise = torch.randn(weight.shape, generator=generator).mul_(REHEARSAL_MOVE).to(weight)
         weight.add_(noise.mul_(weight) if weight.any() else noise)  # a positive weight stays positive
     return module
 

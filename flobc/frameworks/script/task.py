@@ -33,7 +33,7 @@ from flobc.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Re
 from flobc.frameworks.script.process import ScriptEndedError, ScriptProcess
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
-from flobc.task_api.capabilities import Suggestions
+from flobc.task_api.capabilities import REHEARSAL_MOVE, Suggestions
 from flobc.task_api.model_files import describe_other_file, find_other_file
 from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
@@ -45,8 +45,6 @@ logger = logging.getLogger(__name__)
 _ROLES = ("trainer", "validator")
 _STEPS = 20
 """Few enough for a short script to last several rounds, and enough that an update is no plain gradient."""
-_MOVE = 0.02
-"""A new adapter has no effect, so a rehearsal moves the weights about as far as a fine-tuning does."""
 _NO_LOOP = "it ended before a loop that was given to flobc.federate began"
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
@@ -184,7 +182,7 @@ class ScriptTask:
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
         """Export a model with moved weights, and warn of random constants that no file holds. **Raises** UsageError."""
         first = self._read_first()
-        noise = _MOVE * np.random.default_rng(0).random(len(first), np.float32)
+        noise = REHEARSAL_MOVE * np.random.default_rng(0).random(len(first), np.float32)
         with tempfile.TemporaryDirectory() as folder:
             self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
         ours = self._describe().constants
