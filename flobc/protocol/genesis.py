@@ -107,6 +107,11 @@ class ModelSpec:
         """The number of chunks of the flat vector."""
         return -(-self.size // self.chunk_size)
 
+    @property
+    def has_statistics(self) -> bool:
+        """Whether the model has running statistics beside its trained tensors."""
+        return self.count("train") < self.size
+
     def count(self, *kinds: TensorKind) -> int:
         """Return how many coordinates the tensors of these kinds have together."""
         return sum(prod(tensor.shape) for tensor in self.tensors if tensor.kind in kinds)

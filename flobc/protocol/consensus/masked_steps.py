@@ -3,7 +3,7 @@
 **Theory of operation.** Without scores, the backstop alone stands between a sum and the model, and it meets the same
 harm in every round. The usual rule, that a few validators stay within their limits, then fails in two ways.
 
-- Garbage at a 32nd of its length often passes, and adds up.
+- Garbage leaves some validators within their limits by chance, and adds up.
 - A site with classes of its own raises the other sites' losses a little while it lowers its own a lot. This is refused
   at every length, so the chain never learns these classes.
 
@@ -17,18 +17,29 @@ from dataclasses import replace
 
 from flobc.protocol.blocks import Backstop, ScoringPass
 from flobc.protocol.consensus.state import ChainState, CoreState
-from flobc.protocol.joint_scoring import count_doubted, read_loss
+from flobc.protocol.joint_scoring import RecentLosses, compute_limit, count_doubted, read_loss
 from flobc.protocol.parameter_fields import PPM
 
 SACRIFICE_DIVISOR = 8
 """A validator gives up at most one of so many parts of its progress. Learning two new digits took a 15th (ADR 71)."""
 
 
-def is_masked_step_refused(state: ChainState, done: ScoringPass, *, is_regression: bool) -> bool:
+def is_masked_step_refused(state: ChainState, done: ScoringPass, recent: RecentLosses, *, is_regression: bool) -> bool:
     """Return whether validators object to the model of a pass. ``is_regression`` is the answer of JOINT-8."""
     if not state.params.scoring.max_regression_ppm or _lowers_total_loss(state, done):
         return False
-    return is_regression or done.backstop is Backstop.SHORT_STEP
+    return is_regression or done.backstop is Backstop.SHORT_STEP or _exceeds_total_limit(state, done, recent)
+
+
+def _exceeds_total_limit(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:
+    """Return whether a model's total loss is above the total of the limits. No d validators can cause this alone."""
+    has_statistics = state.genesis.model.has_statistics
+    excesses = sorted(
+        read_loss(own.model) - compute_limit(state.params.scoring, recent[key], has_statistics=has_statistics)
+        for key, own in done.measurements.items()
+    )
+    believed = excesses[-1 - count_doubted(len(state.validators))]
+    return sum(min(excess, believed) for excess in excesses) > 0
 
 
 def _lowers_total_loss(state: ChainState, done: ScoringPass) -> bool:

@@ -141,7 +141,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
     if state.params.secure_aggregation:
-        is_refused = is_masked_step_refused(state, done, is_regression=is_refused)
+        is_refused = is_masked_step_refused(state, done, recent, is_regression=is_refused)
     if is_refused and state.core.backoff < MAX_PASSES:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, shortest))
@@ -169,7 +169,7 @@ def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> b
     has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
     if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_MARGINS):
         return True
-    has_statistics = state.genesis.model.count("train") < state.genesis.model.size
+    has_statistics = state.genesis.model.has_statistics
     return is_regression(
         params, recent, done.measurements, count_doubted(len(state.validators)), has_statistics=has_statistics
     )

@@ -462,3 +462,15 @@ def test_one_validators_gain_does_not_count_if_it_is_too_small_or_not_believed(g
     """MASK-14."""
     chain = settle(MaskedChain(**changes).record_keys())
     assert run_round(chain, [(8.0, 8.0 - gain), *[(1.0, 1.375)] * 3]) is Backstop.NO_STEP
+
+
+@pytest.mark.parametrize(
+    ("models", "backstop"),
+    [((1.0, 1.0, 1.2, 1.2), Backstop.NO_STEP), ((1.0, 1.0, 1.0, 1e30), Backstop.NONE)],
+    ids=["two consent by chance", "one lies"],
+)
+def test_the_total_loss_must_stay_within_the_limits_as_far_as_several_validators_say(chain, models, backstop):
+    """MASK-14."""
+    for _ in range(RECENT_ROUNDS):
+        run_round(chain, [(1.0, 1.0)] * 4)
+    assert run_round(chain, [(1.0, model) for model in models]) is backstop
