@@ -4,6 +4,9 @@ import hashlib
 
 from flobc.protocol.identity import Identity
 
+SEEDED_SALT = hashlib.sha256(b"flobc/1/sandbox").digest()
+"""The salt of a chain whose masks follow from a seed. So its exports and models cannot claim to hide the updates."""
+
 
 def derive_identity(seed: int, role: str, index: int) -> Identity:
     """Return the key pair of a node of a run in one process.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from flobc.chain.seeded_keys import SEEDED_SALT
 from flobc.protocol.blocks import Reconfigurations
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
@@ -15,6 +16,8 @@ def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) 
     params = genesis.params
     if not params.secure_aggregation:
         return "encrypted; each validator could read each one" if params.payloads == "encrypted" else "public"
+    if genesis.salt == SEEDED_SALT:
+        return "masked, and not scored; but the masks follow from a run's seed, so anyone can remove them"
     later = (item.header.next_configuration for item in reconfigurations)
     sizes = [len(genesis.validators), *(len(each.validators) for each in later if each is not None)]
     return f"masked, and not scored; {describe_collusion(params, sizes)}"

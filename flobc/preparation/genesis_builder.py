@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from flobc.chain.seeded_keys import derive_identity
+from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
 from flobc.data.task_uri import ENCODING
@@ -195,7 +195,7 @@ def build_genesis(
         name=task.name,
         task=settings.task,
         training=encode_train_settings(settings.training),
-        salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
+        salt=_choose_salt(settings, members),
         model=spec,
         initial_model=compute_model_digest(initial, spec.chunk_size),
         validators=members,
@@ -242,6 +242,12 @@ def _warn_of_embeddings(names: Sequence[str]) -> None:
             "--dp-epsilon (`flobc docs leakage`).",
             ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
         )
+
+
+def _choose_salt(settings: ResolvedSettings, validators: Sequence[bytes]) -> bytes:
+    if settings.params.secure_aggregation and derive_identity(settings.seed, "validator", 0).public_key in validators:
+        return SEEDED_SALT
+    return hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest()
 
 
 def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:

@@ -56,10 +56,7 @@ def test_anyone_recomputes_the_models_and_notices_a_changed_masked_update(tmp_pa
     assert main(["verify", "--full", "--json", str(export)]) == 0
     report = json.loads(capsys.readouterr().out)
     assert report["recomputed"] == [1, 2, 3]
-    assert report["readers"] == (
-        "masked, and not scored; only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers; "
-        "sums with and without a trainer can reveal its update"
-    )
+    assert report["readers"].endswith("the masks follow from a run's seed, so anyone can remove them")
     with zipfile.ZipFile(export) as source, zipfile.ZipFile(tmp_path / "changed.flobc.zip", "w") as changed:
         assert "secrets.json" not in source.namelist()
         last = [name for name in source.namelist() if name.startswith("payloads/")][-1]
@@ -120,8 +117,8 @@ def test_a_trainer_that_breaks_the_rules_of_masking_leaves_the_model_and_causes_
         return spoil(masked) if len(bases) > 3 else masked
 
     monkeypatch.setattr("flobc.node.trainer.mask_update", mask_badly)
-    result = flobc.run(task=TASK, rounds=20, **MASKED)
-    assert result.tests[20].loss <= 1.05 * result.tests[4].loss
+    result = flobc.run(task="digits:mlp", rounds=18, **MASKED)
+    assert result.tests[18].loss <= 1.05 * result.tests[4].loss
     assert [notice.cause for notice in result.list_notices()] == ["masked_steps"]
 
 

@@ -36,7 +36,7 @@ class Publisher:
             if item.proof is None or item.consent is None or item.end or not item.updates:
                 continue
             noise = "with" if item.noise else "without"
-            losses = ", and the validator's losses and scores" if item.consent.validator else ""
+            losses = ", and what the validator measures" if item.consent.validator else ""
             summary = (
                 f"up to {show_count(item.updates, 'update')} {noise} noise, with the number of training examples"
                 f"{losses}; the study's chain lists each"

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from flobc.adapters.grpc.clients import require_block_layout
 from flobc.analysis.problem_notices import NoticeWatch
+from flobc.chain.update_readers import describe_readers
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Backstop, Closing, find_body_defect
 from flobc.protocol.configuration import Plan
@@ -130,6 +131,13 @@ def test_invalid_masking_on_another_chain():
         chain.say(MaskingKey(chain.state.chain, who.public_key, 0, identity("key").public_key, 1), who)
     with chain.refuses("ROUND-5"):
         chain.vote(0, chain.update(0, masking=MaskedFields((), ())))
+
+
+@pytest.mark.parametrize(("mode", "creator"), [("allowlist", ""), ("invite", ", which the owner of the invitations")])
+def test_the_statement_of_who_can_read_names_each_way(mode, creator):
+    said = describe_readers(build_genesis(4, 4, build_masked_params(mode=mode)))
+    assert f"only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers{creator or ';'}" in said
+    assert said.endswith("sums with and without a trainer can reveal its update")
 
 
 def test_the_largest_records_fit_into_the_log(chain):
