@@ -146,12 +146,12 @@ paper:
     measure: found
     of: {attack: "images, any layers", payloads: open, position: an outsider}
     at_least: 50
-  - claim: With secure aggregation, a validator finds no more than another trainer.
+  - claim: With secure aggregation, a validator finds no more than an outsider, and so no more than a trainer can.
     source: ours
     part: masked
     measure: advantage
     of: {position: one validator}
-    less: {position: another trainer}
+    less: {position: an outsider}
     over: attack
     at_most: 0
 notes:
