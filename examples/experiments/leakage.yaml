@@ -67,7 +67,8 @@ parts:
   - name: masked
     title: If each trainer takes a single step on eight examples, with secure aggregation
     simulation:
-      run: {rounds: 2, secure_aggregation: true}  # the first round only records keys
+      # The first round only records keys, and the second one rounds so coarsely that every attack would find less.
+      run: {rounds: 3, secure_aggregation: true}
       training: {steps: 1, batch_size: 8, optimizer: sgd, learning_rate: 0.1}
     axes:
       - name: attack

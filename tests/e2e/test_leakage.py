@@ -68,8 +68,11 @@ def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
 
 
 def test_with_secure_aggregation_only_a_quorum_recovers_more_than_another_trainer(tmp_path: Path) -> None:
-    """MASK-6. A trainer knows its own part of the sum, and so finds more than an outsider."""
-    (found,) = measure(tmp_path, "masked", ("linear_layer",), secure_aggregation=True, rounds=2, **ONE_STEP).values()
+    """MASK-6. A trainer knows its own part of the sum, and so finds more than an outsider.
+
+    The second step is attacked, because the wide first ranges round so coarsely that every attack finds less.
+    """
+    (found,) = measure(tmp_path, "masked", ("linear_layer",), secure_aggregation=True, rounds=3, **ONE_STEP).values()
     assert found["outsider"] == found["validator"] == found["validators"] == found["auditor"] <= found["trainer"] < 40
     assert found["quorum"] > 60
 
