@@ -20,7 +20,7 @@ from flobc.protocol.consensus.state import ChainState, CoreState
 from flobc.protocol.joint_scoring import RecentLosses, compute_limit, count_doubted, read_loss
 from flobc.protocol.parameter_fields import PPM
 
-SACRIFICE_DIVISOR = 8
+CEILING_DIVISOR = 8
 """A validator gives up at most one of so many parts of its progress. Learning two new digits took a 15th (ADR 71)."""
 
 
@@ -49,7 +49,7 @@ def _lowers_total_loss(state: ChainState, done: ScoringPass) -> bool:
     for key, own in done.measurements.items():
         parent, model = read_loss(own.parent), read_loss(own.model)
         lowest = min(parent, read_loss(state.core.lowest_losses.get(key, own.parent)))
-        ceiling = lowest + (read_loss(own.constant) - lowest) * share // (SACRIFICE_DIVISOR * PPM)
+        ceiling = lowest + (read_loss(own.constant) - lowest) * share // (CEILING_DIVISOR * PPM)
         change += model - parent
         objections += model > max(parent, ceiling)
     doubted = count_doubted(len(state.validators))
