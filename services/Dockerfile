@@ -20,19 +20,21 @@ COPY docs /app/docs
 COPY spec /app/spec
 
 FROM ${BASE} AS runtime
-# A new volume gets the owner of the folder that it is mounted on.
+# A new volume gets the mode of the folder that it is mounted on. As in /tmp, every user id may write there.
 RUN groupadd --gid 10001 flobc && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /tmp flobc && \
-    install --directory --owner flobc --group flobc /data /chain && \
+    install --directory --mode 1777 /data /chain && \
     printf '#!/bin/sh\nexec python -m flobc.cli.main "$@"\n' > /usr/local/bin/flobc && chmod 755 /usr/local/bin/flobc
 ARG PROCESSOR
 # numba uses compiled kernels only if it would compile for the same processor.
 ENV NUMBA_CPU_NAME=${PROCESSOR} NUMBA_CPU_FEATURES=""
 # Files outside the data volume are written to /tmp, so the root file system can be read-only.
+# torch asks for the user's name, and finds none for an id that the platform has assigned.
 ENV PATH=/opt/venv/bin:$PATH \
     PYTHONPATH=/app \
     PYTHONUNBUFFERED=1 \
     PYTHONDONTWRITEBYTECODE=1 \
-    HOME=/tmp
+    HOME=/tmp \
+    USER=flobc
 WORKDIR /app
 USER 10001:10001
 LABEL org.opencontainers.image.licenses="Apache-2.0"

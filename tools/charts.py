@@ -68,7 +68,7 @@ def read_values(text: str) -> list[Value]:
 
 def is_leaf(key: str) -> bool:
     """Return whether a key's map is documented as one value, because it is passed to Kubernetes as a whole."""
-    return key in ("resources", "labels")
+    return key in ("resources", "labels", "podSecurityContext", "containerSecurityContext")
 
 
 def find(values: Any, path: list[str]) -> Any:

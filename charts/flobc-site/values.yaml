@@ -66,10 +66,27 @@ storage:
 service:
   # ClusterIP, LoadBalancer or NodePort. Node ports equal the Service's ports.
   type: ClusterIP
+  # PreferDualStack gives it an address of each family that the cluster has; or SingleStack, or RequireDualStack.
+  ipFamilyPolicy: PreferDualStack
   # The first port; 0 means the port on the site's card. Set it if the federation file does not have the card yet.
   port: 0
   # Annotations, for example for a load balancer.
   annotations: {}
+
+# The security context of all pods. Every image runs under any user. If the platform assigns the ids, as OpenShift does,
+# set runAsUser, runAsGroup and fsGroup to null. If the user may not read the data sets, add supplementalGroups.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# The security context of all containers.
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 
 # The node labels that the site and its studies require.
 nodeSelector: {}
@@ -93,8 +110,6 @@ studies:
     limits: {memory: 4Gi}
   # A runtime class, for GPUs or for a sandbox such as gVisor.
   runtimeClassName: ""
-  # Groups that may read the data sets, if user 10001 may not.
-  supplementalGroups: []
   # The Redis of the study's ledger.
   redis:
     # The container image.
@@ -108,6 +123,9 @@ studies:
 networkPolicy:
   # Whether to create them. Without them, a study's code can connect anywhere.
   enabled: true
+  # Where the site may connect, as `egress` in a NetworkPolicy; [{}] means anywhere. It needs DNS, the Kubernetes API,
+  # Kafka, the other sites and `hosts`.
+  egress: [{}]
   # The clients of validators, as `from` in a NetworkPolicy; [] means all. They always need a member's certificate.
   peers: []
   # The clients of metrics, as `from` in a NetworkPolicy; [] means none.

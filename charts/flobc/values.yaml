@@ -215,9 +215,11 @@ ledgers:
   service:
     # The type: ClusterIP, NodePort or LoadBalancer.
     type: ClusterIP
+    # PreferDualStack gives it an address of each family that the cluster has; or SingleStack, or RequireDualStack.
+    ipFamilyPolicy: PreferDualStack
     # The annotations of the Service.
     annotations: {}
-  # Resource requests and limits of a pod.
+  # Resource requests and limits of a pod, and of the others with this image: `helm test`, and the Job for `scaling`.
   resources:
     requests: {cpu: 50m, memory: 192Mi}
     limits: {memory: 512Mi}
@@ -271,6 +273,8 @@ explorer:
   service:
     # The type: ClusterIP, NodePort or LoadBalancer.
     type: ClusterIP
+    # PreferDualStack gives it an address of each family that the cluster has; or SingleStack, or RequireDualStack.
+    ipFamilyPolicy: PreferDualStack
     # The annotations of the Service.
     annotations: {}
   # An Ingress for that Service. `networkPolicy.viewers` must allow its controller.
@@ -451,10 +455,27 @@ grpc:
     # The Secret with which the explorer connects to ledgers.
     explorer: ""
 
+# The security context of all pods. Every image runs under any user. If the platform assigns the ids, as OpenShift does,
+# set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# The security context of all containers.
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
 # NetworkPolicies that allow only the necessary connections. They require a network plugin that enforces them.
 networkPolicy:
   # Whether to create them.
   enabled: true
+  # The ports of the cluster's name servers, as their pods listen; OpenShift has 5353.
+  dnsPorts: [53]
   # The ports of the Kubernetes API, for the chart's Jobs and the bundled Prometheus.
   kubernetesPorts: [443, 6443]
   # The ports of an HTTP proxy that trainers use (FLOBC_HTTP_PROXY in `trainers.extraEnv`).

@@ -1,11 +1,13 @@
-"""The argument PATH of commands that read a chain: a directory, an export, or the addresses of ledgers."""
+"""How commands that read a chain find it: by PATH (a directory, an export, or ledgers), or by ``--release``."""
 
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import click
@@ -15,6 +17,7 @@ from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.click_extensions import argument, bundle, option, stack
+from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.run_directories import find_newest_run
 from flobc.cli.shared_options import ANY_PATH, FILE, PATH
 from flobc.config.value_types import expand_path, text
@@ -33,35 +36,80 @@ _TLS_FLAGS = ("--tls-ca", "--tls-certificate", "--tls-key")
 
 @dataclass(frozen=True)
 class ChainLocation:
-    """Where the user says that a chain is. Without ``given``, it is the newest run."""
+    """Where the user says that a chain is. Without ``given`` and ``release``, it is the newest run.
+
+    The chain of a release is at its ledgers, through a forwarded port. For the release of a site, ``given`` names a
+    study, whose chain is copied. The port and the copy last until the command ends.
+    """
 
     given: str | None = None
     tls_ca: Path | None = None
     tls_certificate: Path | None = None
     tls_key: Path | None = None
+    release: ReleaseLocation = field(default_factory=ReleaseLocation)
+
+    @cached_property
+    def _source(self) -> str | None:
+        """PATH, or what stands for the release on this machine. **Raises** FlobcError."""
+        if self.release.name is None:
+            return self.given
+        keep = click.get_current_context().with_resource
+        if self.release.is_site:
+            from flobc.cli.site_location import SiteLocation, copy_chain  # noqa: PLC0415 - loads pydantic
+
+            with SiteLocation(None, self.release).open() as client:
+                return str(copy_chain(client, self.given, Path(keep(TemporaryDirectory(prefix="flobc-")))))
+        if self.given is not None:
+            raise UsageError(f"{self.given} and --release both name a chain; give one of them.")
+        return keep(self.release.found.forward_ledgers()).address
 
     @property
     def addresses(self) -> tuple[str, ...]:
         """The addresses of ledgers if PATH has the form HOST:PORT,HOST:PORT and is no file, else an empty tuple."""
-        return parse_ledgers(self.given or "")
+        return parse_ledgers(self._source or "")
 
     @cached_property
     def path(self) -> Path | None:
         """The directory or export, or None for ledgers. **Raises** UsageError, DataError."""
         if self.addresses:
             return None
-        return find_newest_run() if self.given is None else expand_path(self.given)
+        return find_newest_run() if self._source is None else expand_path(self._source)
 
     @property
     def text(self) -> str:
-        """What the user gave, or else the path of the newest run. **Raises** DataError if there is none."""
-        return self.given or str(self.path)
+        """The path or the addresses to open. **Raises** FlobcError if there is no such chain."""
+        return self._source or str(self.path)
+
+    def list_parts(self, more: Sequence[str]) -> list[ChainLocation]:
+        """Return the locations of one chain's parts: this one and ``more``. A chain's release comes beside PATH."""
+        parts = [replace(self, given=given, release=ReleaseLocation()) for given in more]
+        if self.given is None or self.release.name is None or self.release.is_site:
+            return [self, *parts]
+        return [replace(self, given=None), replace(self, release=ReleaseLocation()), *parts]
+
+    def describe(self, reader: ChainReader) -> str:
+        """Return where the open chain is, in the user's words."""
+        if self.release.name is None:
+            return reader.name if self.path is None else str(self.path)
+        study = "" if self.path is None else f"study {self.path.name.removesuffix('.flobc.zip')} of the "
+        return f"{study}{self.release.found}"
 
     def read_tls(self) -> TlsSettings | None:
         """Return the files for mutual TLS: those of the options, or else those that services find in the environment.
 
         **Raises** UsageError if one of the three files is missing, or if the chain is not at ledgers.
         """
+        tls = self._read_tls_files()
+        if self.release.name is None or not self.addresses:
+            return tls
+        release = self.release.found
+        if "FLOBC_GRPC_CA" not in release.ledgers.environment:
+            return None
+        if tls is None:
+            raise UsageError(f"The {release} uses mutual TLS; give --tls-ca, --tls-certificate and --tls-key.")
+        return replace(tls, proxy=None, server_name=release.get_host(release.ledgers))
+
+    def _read_tls_files(self) -> TlsSettings | None:
         given = (self.tls_ca, self.tls_certificate, self.tls_key)
         files = [path for path in given if path is not None]
         if not files:
@@ -141,16 +189,19 @@ allow_rule_option = option(
     expose_value=False,
     callback=lambda _context, _parameter, names: allow_rules(names or ()),
 )
-_TLS = "ledgers over mutual TLS (PATH is then HOST:PORT,HOST:PORT)"
-chain_argument = bundle(
-    "location",
-    ChainLocation,
-    ("given", "tls_ca", "tls_certificate", "tls_key"),
-    argument("given", ANY_PATH, required=False),
-    allow_rule_option,
-    option("--tls-ca", FILE, "PEM file of the certificate authority", section=_TLS),
-    option("--tls-certificate", FILE, "PEM file of your certificate", section=_TLS),
-    option("--tls-key", FILE, "PEM file of its key", section=_TLS),
+_TLS = "ledgers over mutual TLS"
+chain_argument = stack(
+    declare_release_options("a Helm release, in place of PATH; for that of a site, PATH names a study"),
+    bundle(
+        "location",
+        ChainLocation,
+        ("given", "tls_ca", "tls_certificate", "tls_key", "release"),
+        argument("given", ANY_PATH, required=False),
+        allow_rule_option,
+        option("--tls-ca", FILE, "PEM file of the certificate authority", section=_TLS),
+        option("--tls-certificate", FILE, "PEM file of your certificate", section=_TLS),
+        option("--tls-key", FILE, "PEM file of its key", section=_TLS),
+    ),
 )
 """Gives a command ``location: ChainLocation``."""
 reader_options = stack(

@@ -1,20 +1,18 @@
-"""The options with which a command reads the chain of a Helm release, in place of PATH."""
+"""The option ``--release``, with which a command reaches a chain or a site on Kubernetes."""
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING
 
-from flobc.cli.chain_location import ChainLocation
 from flobc.cli.click_extensions import Decorator, bundle, option
 from flobc.cli.shared_options import NAME
 from flobc.config.value_types import text
 from flobc.errors import UsageError
-from flobc.ops.polling import wait_until
 
-_LEDGER_PORT = 7000
+if TYPE_CHECKING:
+    from flobc.adapters.kubernetes import Release
 
 
 @dataclass(frozen=True)
@@ -26,50 +24,37 @@ class ReleaseLocation:
     kubeconfig: str | None = None
     context: str | None = None
 
-    @contextmanager
-    def forward(self, location: ChainLocation, wait_s: float) -> Iterator[ChainLocation]:
-        """Context manager: yield the release's ledgers at a local address, or ``location`` if there is no release.
+    @cached_property
+    def found(self) -> Release:
+        """The release in its cluster, which is not asked yet. **Raises** UsageError without a kubeconfig."""
+        from flobc.adapters.kubernetes import Release, connect  # noqa: PLC0415 - optional package
 
-        **Raises** UsageError if the options contradict each other, or if the release has no ledgers. **Raises**
-        TransientError if no ledger is ready within ``wait_s``.
-        """
-        if self.name is None:
-            if self != ReleaseLocation():
-                raise UsageError("--namespace, --kubeconfig and --context describe a release; give --release NAME too.")
-            yield location
-            return
-        if location.given is not None:
-            raise UsageError(f"{location.given} and --release both name a chain; give one of them.")
-        from flobc.adapters.kubernetes import PodForward, connect, require_ledgers  # noqa: PLC0415 - optional package
-
+        assert self.name is not None
         cluster = connect(self.kubeconfig, self.context)
-        namespace = self.namespace or "default"
-        require_ledgers(cluster, namespace, self.name)
-        forward = PodForward(cluster, namespace, self.name, "ledger", _LEDGER_PORT)
-        with ExitStack() as stack:
-            if wait_s:
-                wait_until(lambda: stack.enter_context(forward), "a ledger", wait_s)
-            else:
-                stack.enter_context(forward)
-            yield dataclasses.replace(location, given=forward.address)
+        return Release(cluster, self.namespace or cluster.namespace, self.name)
+
+    @property
+    def is_site(self) -> bool:
+        """Whether the user named the release of a site. **Raises** FlobcError if it cannot be found."""
+        return self.name is not None and self.found.is_site
 
 
 def _locate(release_name: str | None, **access: str | None) -> ReleaseLocation:
     """The option's value has another name than the field, because commands have a ``name`` of their own."""
+    if release_name is None and any(access.values()):
+        raise UsageError("--namespace, --kubeconfig and --context describe a release; give --release NAME too.")
     return ReleaseLocation(release_name, **access)
 
 
-def declare_release_options(help: str, section: str) -> Decorator:
+def declare_release_options(help: str) -> Decorator:
     """Declare ``--release`` and the access to its cluster. The command gets ``release: ReleaseLocation``."""
+    section = "on Kubernetes"
     return bundle(
         "release",
         _locate,
         ("release_name", "namespace", "kubeconfig", "context"),
         option("--release", NAME, help, "release_name", section=section),
-        option("--namespace", NAME, "its namespace (default: default)", "-n", section=section),
+        option("--namespace", NAME, "its namespace (default: that of the context)", "-n", section=section),
         option("--kubeconfig", text("a path", metavar="FILE"), "the kubeconfig file, as for kubectl", section=section),
         option("--context", NAME, "context in the kubeconfig (default: the current one)", section=section),
     )
-
-
-release_options = declare_release_options("a Helm release with ledgers", "a chain on Kubernetes (in place of PATH)")

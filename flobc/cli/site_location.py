@@ -15,8 +15,9 @@ from flobc.cli.click_extensions import bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DIR
 from flobc.errors import DataError, TransientError, UsageError
+from flobc.model_export.folder import CHAIN
 from flobc.ports.sites import SiteClient
-from flobc.site.directory import POLICY
+from flobc.site.directory import POLICY, RESULTS
 from flobc.site.overview import OVERVIEW, Overview, StudyView
 from flobc.site.public_files import read_overview
 from flobc.site.requests import Request, encode_request, get_queue
@@ -56,19 +57,18 @@ class SiteLocation:
     @contextmanager
     def open(self) -> Iterator[SiteClient]:
         """Context manager: yield the site's client. **Raises** UsageError, TransientError."""
-        release = self.release
-        if release.name is None:
-            if release != ReleaseLocation():
-                raise UsageError("--namespace, --kubeconfig and --context describe a release; give --release NAME too.")
+        if self.release.name is None:
             yield _await_first_start(self.directory or Path.cwd())
             return
         if self.directory is not None:
             raise UsageError("--dir and --release both name a site; give one of them.")
-        from flobc.adapters.kubernetes import connect  # noqa: PLC0415 - optional package
-        from flobc.adapters.kubernetes.sites import open_site_client  # noqa: PLC0415
+        release = self.release.found
+        if not release.is_site:
+            status = f"flobc status {self.describe_options()}"
+            raise UsageError(f"The {release} runs a chain, and is no site; see it with: {status}")
+        from flobc.adapters.kubernetes.sites import open_site_client  # noqa: PLC0415 - optional package
 
-        cluster = connect(release.kubeconfig, release.context)
-        with open_site_client(cluster, release.namespace or "default", release.name) as client:
+        with open_site_client(release.cluster, release.namespace, release.name) as client:
             yield client
 
 
@@ -80,9 +80,8 @@ def _await_first_start(root: Path) -> SiteFiles:
     return files
 
 
-site_release_options = declare_release_options("the Helm release of a site", "a site on Kubernetes (in place of --dir)")
 site_options = stack(
-    site_release_options,
+    declare_release_options("the Helm release of a site, in place of --dir"),
     bundle(
         "location",
         SiteLocation,
@@ -122,6 +121,25 @@ def find_study(overview: Overview, name: str) -> StudyView:
 def find_studies(overview: Overview, name: str) -> list[StudyView]:
     """Return the study with this name, or the studies of this series. **Raises** like ``find_study``."""
     return overview.list_studies(name) or [find_study(overview, name)]
+
+
+def copy_chain(client: SiteClient, name: str | None, folder: Path) -> Path:
+    """Copy the chain of a study into a folder, and return its file. Without a name, take the newest study with one.
+
+    **Raises** UsageError if the site has no such chain.
+    """
+    overview = read_overview(client)
+    studies = overview.studies if name is None else (find_study(overview, name),)
+    for study in reversed(studies):
+        if CHAIN in study.files:
+            file = folder / f"{study.name}.flobc.zip"
+            client.copy(f"{RESULTS}/{study.name}/{CHAIN}", file)
+            return file
+    lacking = "any study" if name is None else f"{name}, which is {studies[0].describe_stage()}"
+    raise UsageError(
+        f"{overview.name} has no chain of {lacking}; a site has one after it has finished a training. See: flobc study "
+        "show"
+    )
 
 
 def await_site(client: SiteClient, describe_wait: Callable[[Overview], str], say: Callable[[str], None]) -> Overview:

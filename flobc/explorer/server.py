@@ -15,6 +15,7 @@ from anyio import to_thread
 from flobc.errors import UsageError
 from flobc.explorer.app import Site, TimeoutH11Protocol, build_site, get_max_connections
 from flobc.explorer.state import Explorer
+from flobc.host.listeners import listen
 
 BACKLOG = 2_048
 
@@ -23,8 +24,7 @@ def open_listener(address: str) -> socket.socket:
     """Return a socket that listens on HOST:PORT; port 0 means any free port. **Raises** UsageError."""
     host, _, port = address.rpartition(":")
     try:
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        return socket.create_server((host.strip("[]"), int(port)), family=family, backlog=BACKLOG)
+        return listen(host, int(port), BACKLOG)
     except (OSError, ValueError, OverflowError) as error:
         raise UsageError(f"Cannot serve pages at {address} ({error}); choose another HOST:PORT.") from error
 

@@ -422,11 +422,20 @@ MAX_NAMED = 5
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
     """Yield what the nodes of a local system have reported: why they do not take part, and backdoors."""
     for directory in sorted((root / "nodes").glob("*")):
-        for line in read_health_issues(directory):
-            node, _, cause = line.partition(": ")
-            yield CheckResult("problem", node, f"does not take part: {cause}")
+        yield from map(describe_health_issue, read_health_issues(directory))
         for line in read_health_issues(directory, BACKDOORS_FILE_NAME):
-            yield CheckResult("problem", directory.name, line)
+            yield describe_backdoor(directory.name, line)
+
+
+def describe_health_issue(line: str) -> CheckResult:
+    """Return the finding for a line of a service's file of health issues."""
+    node, _, cause = line.partition(": ")
+    return CheckResult("problem", node, f"does not take part: {cause}")
+
+
+def describe_backdoor(validator: str, line: str) -> CheckResult:
+    """Return the finding for a line of a validator's file of backdoors."""
+    return CheckResult("problem", validator, line)
 
 
 def check_participation(

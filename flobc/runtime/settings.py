@@ -229,6 +229,13 @@ class GrpcCommand(GrpcAccess, BaseSettings):
 
     model_config = _FROM_ENVIRONMENT
 
+    grpc_server_name: str | None = Field(default=None, description="name in the certificate, behind a forwarded port")
+
+    def build_tls(self) -> TlsSettings | None:
+        """Return the files, or None if mutual TLS is not configured."""
+        tls = super().build_tls()
+        return tls and dataclasses.replace(tls, server_name=self.grpc_server_name)
+
 
 def split_addresses(text: str) -> tuple[str, ...]:
     """Return the addresses in a comma-separated list."""

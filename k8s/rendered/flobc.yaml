@@ -105,6 +105,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   type: ClusterIP
+  ipFamilyPolicy: PreferDualStack
   sessionAffinity: ClientIP
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
   ports:
@@ -128,11 +129,11 @@ spec:
       serviceAccountName: flobc-explorer
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
       - maxSkew: 1
@@ -149,8 +150,8 @@ spec:
         - {name: FLOBC_GENESIS, value: /chain/genesis}
         - {name: FLOBC_LEDGERS, value: 'flobc-ledger.flobc.svc:7000'}
         - {name: FLOBC_ROUNDS, value: '0'}
-        - {name: FLOBC_LISTEN, value: '0.0.0.0:8080'}
-        - {name: FLOBC_METRICS, value: '0.0.0.0:9100'}
+        - {name: FLOBC_LISTEN, value: '[::]:8080'}
+        - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_DATA, value: /tmp/index}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
@@ -177,9 +178,9 @@ spec:
           timeoutSeconds: 3
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 512Mi}
           requests: {cpu: 50m, memory: 128Mi}
@@ -265,11 +266,11 @@ spec:
       serviceAccountName: flobc-genesis
       automountServiceAccountToken: true
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       restartPolicy: Never
       containers:
@@ -292,9 +293,9 @@ spec:
         - {name: OMP_NUM_THREADS, value: '1'}
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 1Gi}
           requests: {cpu: 50m, memory: 256Mi}
@@ -314,7 +315,7 @@ data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
 
-    listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://localhost:9093
+    listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093
 
     controller.listener.names=CONTROLLER
 
@@ -401,11 +402,11 @@ spec:
       serviceAccountName: flobc-kafka
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 1000
-        runAsGroup: 1000
-        fsGroup: 1000
+        fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       terminationGracePeriodSeconds: 60
       containers:
@@ -431,9 +432,9 @@ spec:
           periodSeconds: 5
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 1Gi}
           requests: {cpu: 200m, memory: 576Mi}
@@ -467,6 +468,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   type: ClusterIP
+  ipFamilyPolicy: PreferDualStack
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
   ports:
   - {name: grpc, port: 7000, targetPort: grpc}
@@ -489,11 +491,11 @@ spec:
       serviceAccountName: flobc-ledger
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
       - maxSkew: 1
@@ -508,8 +510,8 @@ spec:
         imagePullPolicy: IfNotPresent
         env:
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
-        - {name: FLOBC_LISTEN, value: '0.0.0.0:7000'}
-        - {name: FLOBC_METRICS, value: '0.0.0.0:9100'}
+        - {name: FLOBC_LISTEN, value: '[::]:7000'}
+        - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_GENESIS, value: /chain/genesis}
@@ -541,9 +543,9 @@ spec:
           failureThreshold: 8
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 512Mi}
           requests: {cpu: 50m, memory: 192Mi}
@@ -766,6 +768,8 @@ metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-10'}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis}
@@ -879,11 +883,11 @@ spec:
       serviceAccountName: flobc-reconfiguration
       automountServiceAccountToken: true
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       restartPolicy: Never
       containers:
@@ -905,9 +909,9 @@ spec:
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 1Gi}
           requests: {cpu: 50m, memory: 256Mi}
@@ -947,11 +951,11 @@ spec:
       serviceAccountName: flobc-reconfiguration
       automountServiceAccountToken: true
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       restartPolicy: Never
       containers:
@@ -973,9 +977,9 @@ spec:
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 1Gi}
           requests: {cpu: 50m, memory: 256Mi}
@@ -1019,11 +1023,11 @@ spec:
       serviceAccountName: flobc-redis
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
+        fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       terminationGracePeriodSeconds: 30
       containers:
@@ -1048,9 +1052,9 @@ spec:
           timeoutSeconds: 3
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 1Gi}
           requests: {cpu: 50m, memory: 64Mi}
@@ -1125,11 +1129,11 @@ spec:
       serviceAccountName: flobc-trainer
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
       - maxSkew: 1
@@ -1151,12 +1155,12 @@ spec:
         - {name: PER_POD, value: '1'}
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
-          requests: {cpu: 10m, memory: 64Mi}
-          limits: {memory: 512Mi}
+          limits: {memory: 2Gi}
+          requests: {cpu: 100m, memory: 288Mi}
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: chain, mountPath: /chain, readOnly: true}
@@ -1174,7 +1178,7 @@ spec:
           valueFrom:
             fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
-        - {name: FLOBC_METRICS, value: '0.0.0.0:9100'}
+        - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_GENESIS, value: /data/genesis}
@@ -1207,9 +1211,9 @@ spec:
           timeoutSeconds: 3
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 2Gi}
           requests: {cpu: 100m, memory: 288Mi}
@@ -1278,11 +1282,11 @@ spec:
       serviceAccountName: flobc-validator
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
       - maxSkew: 1
@@ -1306,12 +1310,12 @@ spec:
         - {name: OMP_NUM_THREADS, value: '1'}
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
-          requests: {cpu: 10m, memory: 64Mi}
           limits: {memory: 2Gi}
+          requests: {cpu: 100m, memory: 384Mi}
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: chain, mountPath: /chain, readOnly: true}
@@ -1328,8 +1332,8 @@ spec:
           valueFrom:
             fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
-        - {name: FLOBC_LISTEN, value: '0.0.0.0:7000'}
-        - {name: FLOBC_METRICS, value: '0.0.0.0:9100'}
+        - {name: FLOBC_LISTEN, value: '[::]:7000'}
+        - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_GENESIS, value: /data/genesis}
@@ -1363,9 +1367,9 @@ spec:
           failureThreshold: 8
         securityContext:
           allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
+          readOnlyRootFilesystem: true
         resources:
           limits: {memory: 2Gi}
           requests: {cpu: 100m, memory: 384Mi}

@@ -242,7 +242,7 @@ def test_a_fourth_party_joins_the_same_chain(trained: Project) -> None:
 def test_invalid_release_is_named_at_once(project: Project) -> None:
     done = project.flobc("model", "export", "--release", "nobody", "-n", NAMESPACE, "--wait", "--out", "none")
     assert done.returncode == 2
-    assert f"There is no release nobody with ledgers in namespace {NAMESPACE}" in done.stderr
+    assert f"There is no release nobody in namespace {NAMESPACE}" in done.stderr
     assert not (project.folder / "none").exists()
 
 

@@ -1,6 +1,7 @@
 """Three site releases in one namespace run two studies in a row, without ``helm upgrade``.
 
-Commands have only the rights of the chart's Roles. Each site's claim holds a second data set beside the first.
+The namespace has a quota and default-deny policies. Commands have only the rights of the chart's Roles.
+Each site's claim holds a second data set beside the first.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from flobc.site.overview import OVERVIEW, Overview
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.engine import BASES, ROOT
 from tests.support.cluster.release import CHART, PATIENCE_S, Release
+from tests.support.cluster.restrictions import ASSIGNED_USER, CPU_LIMIT, restrict
 
 NAMESPACE = "flobc-sites"
 SITES = ("north", "south", "west")
@@ -40,7 +42,7 @@ TASK = ROOT / "tests" / "support" / "cluster" / "probing_task.py"
 ROUNDS = 6
 HELD_HEIGHT = 2
 OTHER_DATA = "rows of the second data set"
-SMALL = {"requests": {"cpu": "20m", "memory": "128Mi"}}
+SMALL = {"resources": {"requests": {"cpu": "20m", "memory": "128Mi"}, "limits": {"cpu": "2"}}}
 REACH = """
 import os, socket, sys
 from flobc.ports.http_proxy import HttpProxy
@@ -135,10 +137,13 @@ def apply(release: Release, folder: Path, *items: dict[str, Any]) -> None:
 
 
 def start_kafka(release: Release, folder: Path) -> None:
-    """Start only the Kafka of the other chart."""
+    """Start only the Kafka of the other chart, open to all."""
     templates = ("--show-only", "templates/kafka.yaml", "--show-only", "templates/accounts.yaml")
     text = release.cluster.helm("template", release.release, str(CHART), "--namespace", NAMESPACE, *templates)
-    apply(release, folder, *filter(None, yaml.safe_load_all(text)))
+    pods = {"matchLabels": {"app.kubernetes.io/component": "kafka"}}
+    allow = {"podSelector": pods, "policyTypes": ["Ingress", "Egress"], "ingress": [{}], "egress": [{}]}
+    policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "kafka"}}
+    apply(release, folder, *filter(None, yaml.safe_load_all(text)), policy | {"spec": allow})
 
 
 def write_table(path: Path, seed: int) -> None:
@@ -186,7 +191,9 @@ def create_site(folder: Path, site: str) -> None:
 
 def install(federation: Federation, site: str, verb: str = "install") -> None:
     folder = federation.folder
-    (folder / "small.json").write_text(json.dumps({"site": {"resources": SMALL}, "studies": {"resources": SMALL}}))
+    (folder / "small.json").write_text(
+        json.dumps({"site": SMALL, "studies": SMALL | {"redis": CPU_LIMIT}} | ASSIGNED_USER)
+    )
     files = [folder / site / "site.yaml", folder / site / "secrets.json", folder / "small.json"]
     values = [f"--values={path}" for path in (*files, os.environ.get(SITE_VALUES_VARIABLE)) if path]
     given = ("--set-file", f"federation={folder / 'oncology.json'}", "--set", f"id={federation.id}")
@@ -209,11 +216,11 @@ def federation(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
     kafka = Release(cluster, NAMESPACE, "board")
     cluster.kubectl("create", "namespace", NAMESPACE)
     try:
-        cluster.kubectl("label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
         start_kafka(kafka, folder)
         for site in SITES:
             create_site(folder, site)
             fill_claim(kafka, folder, site)
+        restrict(cluster, NAMESPACE, folder)
         cards = [f"{site}/{site}.card" for site in SITES]
         address = f"{kafka.name}-kafka.{NAMESPACE}.svc:9092"
         founded = run_flobc(folder, "federation", "new", "oncology", *cards, "--kafka", address)
@@ -261,6 +268,9 @@ def check_network(federation: Federation, pod: str) -> None:
 def test_a_table_without_code_runs_under_standing_consent(federation: Federation) -> None:
     propose(federation, "table", "--label", "label")
     federation.finish("table")
+    assert "study table of the release west" in federation.ask("west", "researcher", "status").stdout
+    assert json.loads(federation.ask("west", "researcher", "verify", "table", "--json").stdout)["height"] == ROUNDS
+    federation.ask("west", "steward", "doctor")
     terms = ("--dataset", "patients", "--purpose", "A test", "--start-from", "table", "--rounds", "0")
     federation.ask("north", "researcher", "study", "propose", "again", *terms)
     federation.ask("north", "researcher", "study", "export", "again", "--out", "again", "--wait")

@@ -15,10 +15,10 @@ def build_authority(folder: Path) -> Path:
     return folder / "ca.pem"
 
 
-def build_tls(ca: Path, name: str) -> TlsSettings:
-    """A key and a certificate of the authority for localhost."""
+def build_tls(ca: Path, name: str, hosts: str = "DNS:localhost,IP:127.0.0.1") -> TlsSettings:
+    """A key and a certificate of the authority for these hosts."""
     folder = ca.parent
-    (folder / "names").write_text("subjectAltName=DNS:localhost,IP:127.0.0.1\n")
+    (folder / "names").write_text(f"subjectAltName={hosts}\n")
     _openssl(folder, "req", *_NEW_KEY, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", f"/CN={name}")
     signing = ("-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-extfile", "names", "-days", "2")
     _openssl(folder, "x509", "-req", "-in", f"{name}.csr", *signing, "-out", f"{name}.pem")

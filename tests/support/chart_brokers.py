@@ -90,11 +90,11 @@ class ChartBrokers:
         pod = self._folder / str(index)
         local = {
             "/opt/kafka/libs": str(fetch_jars()),
-            "0.0.0.0": f"{_NETWORK}{index}",
             ":9092": f":{self._port}",
             ":9093": f":{self._controller_port}",
             **{path: f"{pod}{path}" for path in ("/config/", "/tmp/", "/var/lib/kafka")},
         }
+        text = text.replace("://:", f"://{_NETWORK}{index}:")  # each broker listens on its own address
         text = re.sub("|".join(map(re.escape, local)), lambda match: local[match[0]], text)
         return _POD_NAME.sub(rf"{_NETWORK}\1", text)
 

@@ -8,17 +8,19 @@ from __future__ import annotations
 import base64
 import json
 import re
+import subprocess
 import threading
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from tests.support.kube_forward import forward
+from tests.support.kube_forward import forward, send_output
 
 NAMESPACE, RELEASE = "flobc", "lab"
 NODE = "node-1"
@@ -27,11 +29,17 @@ MISSING = (404, {"kind": "Status", "code": 404, "message": "not found"})
 Objects = dict[str, dict[str, Any]]
 
 
+def _build_labels(release: str, role: str) -> dict[str, str]:
+    chart = "flobc-site" if role == "site" else "flobc"
+    labels = {"name": chart, "instance": release, "component": role}
+    return {f"app.kubernetes.io/{key}": value for key, value in labels.items()}
+
+
 @dataclass
 class KubeApi:
     """The objects of a namespace by name, what was asked for, and which paths are refused with which status.
 
-    ``ports`` says by pod and port what server stands behind.
+    ``ports`` says by pod and port what server stands behind. ``execute`` runs a command for a pod.
     """
 
     sets: Objects = field(default_factory=dict)
@@ -45,12 +53,14 @@ class KubeApi:
     refusals: dict[str, int] = field(default_factory=dict)
     patches: list[tuple[str, int]] = field(default_factory=list)
     ports: dict[tuple[str, int], tuple[str, int]] = field(default_factory=dict)
+    events: list[dict[str, Any]] = field(default_factory=list)
+    execute: Callable[[str, list[str]], subprocess.CompletedProcess[bytes]] | None = None
     address: str = ""
 
     def add_set(self, role: str, replicas: int, release: str = RELEASE, **environment: str) -> dict[str, Any]:
         """A StatefulSet of the chart, all of its pods ready."""
         name = f"{release}-{role}"
-        labels = {"app.kubernetes.io/instance": release, "app.kubernetes.io/component": role}
+        labels = _build_labels(release, role)
         container = {"name": role, "env": [{"name": key, "value": value} for key, value in environment.items()]}
         self.sets[name] = {
             "metadata": {"name": name, "labels": labels, "generation": 1},
@@ -69,13 +79,20 @@ class KubeApi:
         self.autoscalers[name] = {"metadata": {"name": name}, "spec": spec}
 
     def add_pod(self, role: str, index: int, release: str = RELEASE, *, ready: bool = True) -> None:
-        labels = {"app.kubernetes.io/instance": release, "app.kubernetes.io/component": role}
+        labels = _build_labels(release, role)
         name = f"{release}-{role}-{index}"
         self.pods[name] = {
-            "metadata": {"name": name, "labels": labels},
+            "metadata": {"name": name, "labels": labels, "creationTimestamp": datetime.now(UTC).isoformat()},
             "spec": {"containers": [], "nodeName": NODE},
             "status": {"conditions": [{"type": "Ready", "status": str(ready)}]},
         }
+        self.set_state(name, {"running": {}})
+
+    def set_state(self, pod: str, state: dict[str, Any], before: dict[str, Any] | None = None) -> None:
+        """Give a pod one container in this state."""
+        name = self.pods[pod]["metadata"]["labels"]["app.kubernetes.io/component"]
+        status = {"name": name, "image": "", "imageID": "", "ready": False, "restartCount": 0}
+        self.pods[pod]["status"]["containerStatuses"] = [status | {"state": state, "lastState": before or {}}]
 
     def settle(self, role: str, ready: int | None = None) -> None:
         """Bring the pods of a role to where they are to be, or some of them."""
@@ -86,9 +103,10 @@ class KubeApi:
         if ready is not None:
             actual["status"]["readyReplicas"] = ready
 
-    def write_kubeconfig(self, path: Path) -> Path:
+    def write_kubeconfig(self, path: Path, **context: str) -> Path:
         """A kubeconfig that leads here."""
-        named = {"cluster": {"server": self.address}, "user": {}, "context": {"cluster": "here", "user": "me"}}
+        context |= {"cluster": "here", "user": "me"}
+        named = {"cluster": {"server": self.address}, "user": {}, "context": context}
         data = {
             "apiVersion": "v1",
             "kind": "Config",
@@ -117,6 +135,8 @@ class KubeApi:
                 each for each in kinds[path].values() if wanted.items() <= each["metadata"].get("labels", {}).items()
             ]
             return 200, {"kind": "List", "items": chosen}
+        if path == f"{CORE}/events":
+            return 200, {"kind": "List", "items": self.events}
         if path == f"/api/v1/nodes/{NODE}":
             return 200, {"metadata": {"name": NODE}, "status": {"capacity": {"cpu": "4"}}}
         if path == f"/api/v1/nodes/{NODE}/proxy/stats/summary":
@@ -173,11 +193,14 @@ def serving_api() -> Iterator[KubeApi]:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             parts = urlsplit(self.path)
-            pod = re.fullmatch(rf"/api/v1/namespaces/{NAMESPACE}/pods/([^/]+)/portforward", parts.path)
-            if pod is not None:
-                port = int(parse_qs(parts.query)["ports"][0])
-                return forward(self, port, api.ports[pod[1], port])
-            return self._reply(*api.answer(parts.path, parse_qs(parts.query)))
+            pod = re.fullmatch(rf"/api/v1/namespaces/{NAMESPACE}/pods/([^/]+)/(portforward|exec)", parts.path)
+            query = parse_qs(parts.query)
+            if pod is None or pod[2] in api.refusals:
+                return self._reply(*api.answer(parts.path, query))
+            if pod[2] == "exec" and api.execute is not None:
+                return send_output(self, api.execute(pod[1], query["command"]))
+            port = int(query["ports"][0])
+            return forward(self, port, api.ports[pod[1], port])
 
         def do_PATCH(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))

@@ -1,12 +1,14 @@
-"""The server's half of Kubernetes' port forwarding: websocket frames whose first byte is the channel."""
+"""The server's half of Kubernetes' port forwarding and exec: websocket frames whose first byte is the channel."""
 
 from __future__ import annotations
 
 import base64
 import contextlib
 import hashlib
+import json
 import socket
 import struct
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler
 
@@ -17,8 +19,7 @@ _CLOSE = 8
 _PIECE_BYTES = 1 << 16
 
 
-def forward(handler: BaseHTTPRequestHandler, port: int, backend: tuple[str, int]) -> None:
-    """Answer a request to upgrade, and carry bytes between the websocket and a server until either side ends."""
+def _upgrade(handler: BaseHTTPRequestHandler) -> None:
     key = handler.headers["Sec-WebSocket-Key"].encode()
     handler.send_response(101)
     handler.send_header("Upgrade", "websocket")
@@ -26,6 +27,21 @@ def forward(handler: BaseHTTPRequestHandler, port: int, backend: tuple[str, int]
     handler.send_header("Sec-WebSocket-Accept", base64.b64encode(hashlib.sha1(key + _MAGIC).digest()).decode())
     handler.end_headers()
     handler.close_connection = True
+
+
+def send_output(handler: BaseHTTPRequestHandler, done: subprocess.CompletedProcess[bytes]) -> None:
+    """Answer a request to upgrade with the output and the status of a command."""
+    _upgrade(handler)
+    failure = {"status": "Failure", "details": {"causes": [{"reason": "ExitCode", "message": str(done.returncode)}]}}
+    status = json.dumps(failure if done.returncode else {"status": "Success"}).encode()
+    for channel, data in enumerate((done.stdout, done.stderr, status), 1):
+        _send(handler, bytes([channel]) + data)
+    handler.wfile.write(bytes([_FINAL | _CLOSE, 0]))
+
+
+def forward(handler: BaseHTTPRequestHandler, port: int, backend: tuple[str, int]) -> None:
+    """Answer a request to upgrade, and carry bytes between the websocket and a server until either side ends."""
+    _upgrade(handler)
     for channel in (0, 1):
         _send(handler, bytes([channel]) + struct.pack("<H", port))
     with socket.create_connection(backend) as server:

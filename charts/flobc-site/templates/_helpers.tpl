@@ -63,17 +63,6 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
-{{- define "site.user" -}}
-runAsNonRoot: true
-runAsUser: 10001
-runAsGroup: 10001
-seccompProfile: {type: RuntimeDefault}
-{{- end -}}
-
-{{- define "site.restricted" -}}
-{allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-{{- end -}}
-
 {{- define "site.image" -}}
 {{- $image := .Values.image -}}
 {{- $registry := $image.registry | trimSuffix "/" -}}

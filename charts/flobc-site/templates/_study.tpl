@@ -21,12 +21,12 @@ spec:
   runtimeClassName: {{ . | quote }}
   {{- end }}
   # No fsGroup, with which Kubernetes could change the owner of the data sets' files.
-  securityContext:
-    {{- include "site.user" . | nindent 4 }}
-    supplementalGroups: {{ toJson $studies.supplementalGroups }}
-    {{- if and $port (lt $port 1024) }}
-    sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "{{ $port }}"}]
-    {{- end }}
+  {{- $context := omit .Values.podSecurityContext "fsGroup" "fsGroupChangePolicy" }}
+  {{- if and $port (lt $port 1024) }}
+  {{- $sysctl := dict "name" "net.ipv4.ip_unprivileged_port_start" "value" (toString $port) }}
+  {{- $_ := set $context "sysctls" (append ($context.sysctls | default list) $sysctl) }}
+  {{- end }}
+  securityContext: {{ toJson $context }}
   {{- if eq .Values.storage.accessMode "ReadWriteOnce" }}
   affinity:
     podAffinity:
@@ -50,7 +50,7 @@ spec:
       env:
         - name: MEMORY_BYTES
           valueFrom: {resourceFieldRef: {resource: limits.memory}}
-      securityContext: {{ include "site.restricted" . }}
+      securityContext: {{ toJson .Values.containerSecurityContext }}
       resources: {{ toJson $studies.redis.resources }}
       volumeMounts: []
   containers:
@@ -61,12 +61,12 @@ spec:
       {{- end }}
       env:
         - {name: FLOBC_REDIS, value: "127.0.0.1:6379"}
-        - {name: FLOBC_METRICS, value: "0.0.0.0:9100"}
+        - {name: FLOBC_METRICS, value: "[::]:9100"}
       ports:
         - {name: ledger, containerPort: 9100}
         - {name: trainer, containerPort: 9101}
         - {name: validator, containerPort: 9102}
-      securityContext: {{ include "site.restricted" . }}
+      securityContext: {{ toJson .Values.containerSecurityContext }}
       resources: {{ toJson $studies.resources }}
       volumeMounts:
         - {name: tmp, mountPath: /tmp}

@@ -14,6 +14,7 @@ metadata:
   annotations: {{ toJson $service.annotations }}
 spec:
   type: {{ $service.type }}
+  ipFamilyPolicy: {{ $service.ipFamilyPolicy }}
   publishNotReadyAddresses: true
   selector: {{- include "site.selector" $study | nindent 4 }}
   # Only the pod of the study in a slot has a port of that name, so this Service never changes.
@@ -29,7 +30,8 @@ spec:
 {{- end }}
 {{- if $policy.enabled }}
 ---
-# Egress stays open, because a policy cannot name hosts. This pod runs no code of studies, and its proxy checks names.
+# By default, all egress is allowed, because a policy cannot name hosts. This pod runs no code of studies, and its proxy
+# checks names.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -38,7 +40,8 @@ metadata:
 spec:
   podSelector:
     matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 6 }}
-  policyTypes: [Ingress]
+  policyTypes: [Ingress, Egress]
+  egress: {{ toJson $policy.egress }}
   ingress:
     # The proxy, and the port at which a study's pod checks that its own policy has effect.
     - from:

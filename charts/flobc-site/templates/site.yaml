@@ -69,10 +69,7 @@ spec:
       {{- include "site.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
       terminationGracePeriodSeconds: 45 # it first stops its studies
-      securityContext:
-        {{- include "site.user" . | nindent 8 }}
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
+      securityContext: {{ toJson .Values.podSecurityContext }}
       containers:
         - name: site
           {{- include "site.image" . | nindent 10 }}
@@ -105,7 +102,7 @@ spec:
             tcpSocket: {port: metrics}
             periodSeconds: 2
           terminationMessagePolicy: FallbackToLogsOnError
-          securityContext: {{ include "site.restricted" . }}
+          securityContext: {{ toJson .Values.containerSecurityContext }}
           resources: {{ toJson .Values.site.resources }}
           volumeMounts:
             - {name: site, mountPath: /site}

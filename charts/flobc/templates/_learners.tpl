@@ -7,11 +7,6 @@
 {{- end -}}
 {{- end -}}
 
-{{/* A script runs up to its loop to build the first model, so this needs a validator's memory and GPUs. Takes root. */}}
-{{- define "flobc.scriptResources" -}}
-{{- if hasPrefix "script:" .Values.chain.task -}}{{ toYaml .Values.validators.resources }}{{- end -}}
-{{- end -}}
-
 {{/* Settings. None depends on a number of pods, so that scaling restarts no pod. */}}
 {{- define "flobc.learnerSettings" -}}
 {{ include "flobc.indexVariable" . }}
@@ -49,8 +44,6 @@
 {{/* Copies the node's own key and the genesis to its volume, so that the service never has access to other keys. */}}
 {{- define "flobc.enrol" -}}
 {{- $options := include "flobc.options" . | fromYaml -}}
-{{- $memory := dig "limits" "memory" "" $options.resources -}}
-{{- if lt (include "flobc.amount" ($memory | default 0) | float64) 536870912.0 -}}{{- $memory = "512Mi" -}}{{- end -}}
 - name: enrol
   image: {{ include "flobc.image" . | quote }}
   imagePullPolicy: {{ .root.Values.image.pullPolicy }}
@@ -68,14 +61,9 @@
     - {name: FLOBC_DATA_DIR, value: /data-sets}
     {{- end }}
     {{- end }}
-  securityContext: {{- include "flobc.container" . | nindent 4 }}
-  resources:
-    {{- if and (eq .role "validator") (include "flobc.scriptResources" .root) }}
-    {{- include "flobc.scriptResources" .root | nindent 4 }}
-    {{- else }}
-    requests: {cpu: 10m, memory: 64Mi}
-    limits: {memory: {{ eq .role "validator" | ternary $memory "512Mi" }}} # to compute the first model
-    {{- end }}
+  securityContext: {{- toYaml .root.Values.containerSecurityContext | nindent 4 }}
+  {{- /* A pod reserves the greater of this and its service's resources, so it costs nothing to use the same. */}}
+  resources: {{- toYaml $options.resources | nindent 4 }}
   volumeMounts:
     - {name: data, mountPath: /data}
     - {name: chain, mountPath: /chain, readOnly: true}

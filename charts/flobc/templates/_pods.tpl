@@ -1,16 +1,10 @@
-{{/* Settings of all pods. Takes root, role, user, and token: whether the pod uses the Kubernetes API. */}}
+{{/* Settings of all pods. Takes root, role, and token: whether the pod uses the Kubernetes API. */}}
 {{- define "flobc.pod" -}}
 {{- $options := include "flobc.options" . | fromYaml -}}
 enableServiceLinks: false
 serviceAccountName: {{ include "flobc.name" .root }}-{{ .role }}
 automountServiceAccountToken: {{ .token | default false }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: {{ .user }}
-  runAsGroup: {{ .user }}
-  fsGroup: {{ .user }}
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{- toYaml .root.Values.podSecurityContext | nindent 2 }}
 {{- with .root.Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -59,12 +53,6 @@ topologySpreadConstraints:
 {{- end }}
 {{- end -}}
 
-{{- define "flobc.container" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities: {drop: [ALL]}
-{{- end -}}
-
 {{/* Settings of the Jobs that are hooks. A Job is immutable, so without Helm it must expire before it can run with other
      values. Its name stays the same, so that two changes never run at once. */}}
 {{- define "flobc.job" -}}
@@ -72,6 +60,12 @@ backoffLimit: 6
 {{- if include "flobc.isRenderOnly" . }}
 ttlSecondsAfterFinished: 60
 {{- end }}
+{{- end -}}
+
+{{/* Annotations of the genesis Job and of what it needs. They come first, because all pods need the genesis. */}}
+{{- define "flobc.genesisHook" -}}
+helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end -}}
 
 {{/* Do not retry a Job that exits with 2, because it needs a change by the user. Takes the container's name. */}}
@@ -91,9 +85,9 @@ rules:
 {{- define "flobc.settings" -}}
 - {name: FLOBC_KAFKA, value: {{ include "flobc.kafkaAddress" .root | quote }}}
 {{- if ne .role "trainer" }}
-- {name: FLOBC_LISTEN, value: "0.0.0.0:7000"}
+- {name: FLOBC_LISTEN, value: "[::]:7000"}
 {{- end }}
-- {name: FLOBC_METRICS, value: "0.0.0.0:9100"}
+- {name: FLOBC_METRICS, value: "[::]:9100"}
 - {name: FLOBC_LOG_LEVEL, value: {{ .root.Values.logLevel | quote }}}
 - {name: OMP_NUM_THREADS, value: "1"}
 {{- with .root.Values.tracing }}
@@ -218,10 +212,8 @@ rules:
   image: {{ include "flobc.image" . | quote }}
   imagePullPolicy: {{ .root.Values.image.pullPolicy }}
   command: [cp, -r, /app/., /code]
-  securityContext: {{- include "flobc.container" . | nindent 4 }}
-  resources:
-    requests: {cpu: 10m, memory: 32Mi}
-    limits: {memory: 64Mi}
+  securityContext: {{- toYaml .root.Values.containerSecurityContext | nindent 4 }}
+  resources: {{- toYaml (include "flobc.options" . | fromYaml).resources | nindent 4 }}
   volumeMounts:
     - {name: code, mountPath: /code}
 {{- end -}}

@@ -32,7 +32,7 @@ spec:
       template:
         metadata: {{- include "flobc.podMetadata" $ids | nindent 10 }}
         spec:
-          {{- include "flobc.pod" (dict "root" . "role" "archive" "user" 10001) | nindent 10 }}
+          {{- include "flobc.pod" $ids | nindent 10 }}
           restartPolicy: Never
           containers:
             - name: archive
@@ -58,7 +58,7 @@ spec:
               envFrom:
                 - secretRef: {name: {{ . | quote }}}
               {{- end }}
-              securityContext: {{- include "flobc.container" . | nindent 16 }}
+              securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 16 }}
               resources: {{- toYaml $archive.resources | nindent 16 }}
               volumeMounts:
                 - {name: chain, mountPath: /chain, readOnly: true}

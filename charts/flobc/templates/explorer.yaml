@@ -12,6 +12,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ $own.service.type }}
+  ipFamilyPolicy: {{ $own.service.ipFamilyPolicy }}
   # Only the pod that runs a verification knows its progress, so viewers stay at one pod.
   sessionAffinity: ClientIP
   selector: {{- include "flobc.selector" $ids | nindent 4 }}
@@ -30,7 +31,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "explorer" "user" 10001) | nindent 6 }}
+      {{- include "flobc.pod" $ids | nindent 6 }}
       {{- include "flobc.spread" $ids | nindent 6 }}
       terminationGracePeriodSeconds: 15 # shutdown takes at most 13 s
       {{- with include "flobc.codeContainer" $ids }}
@@ -44,8 +45,8 @@ spec:
             - {name: FLOBC_GENESIS, value: /chain/genesis}
             - {name: FLOBC_LEDGERS, value: {{ include "flobc.ledgerAddresses" . | quote }}}
             - {name: FLOBC_ROUNDS, value: {{ .Values.rounds | int64 | quote }}}
-            - {name: FLOBC_LISTEN, value: "0.0.0.0:8080"}
-            - {name: FLOBC_METRICS, value: "0.0.0.0:9100"}
+            - {name: FLOBC_LISTEN, value: "[::]:8080"}
+            - {name: FLOBC_METRICS, value: "[::]:9100"}
             - {name: FLOBC_DATA, value: /tmp/index} # survives a restart of the container
             - {name: FLOBC_LOG_LEVEL, value: {{ .Values.logLevel | quote }}}
             - {name: OMP_NUM_THREADS, value: "1"}
@@ -73,7 +74,7 @@ spec:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
             timeoutSeconds: 3
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml $own.resources | nindent 12 }}
           volumeMounts:
             - {name: chain, mountPath: /chain, readOnly: true}

@@ -1,8 +1,7 @@
 {{- if .Values.genesis.create -}}
 {{- $name := printf "%s-genesis" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "genesis" -}}
-{{- /* These hooks run first, because all pods need the genesis. They are deleted on success. */ -}}
-{{- $hook := dict "helm.sh/hook" "pre-install,pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+{{- $hook := include "flobc.genesisHook" . | fromYaml -}}
 {{- $chain := include "flobc.chainMap" . -}}
 {{- $keys := include "flobc.validatorKeys" . -}}
 {{- $invitation := include "flobc.invitation" . -}}
@@ -72,7 +71,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "genesis" "party" $party "user" 10001 "token" true) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "genesis" "party" $party "token" true) | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: genesis
@@ -103,8 +102,9 @@ spec:
             {{- if $data }}
             - {name: FLOBC_DATA_DIR, value: /data-sets}
             {{- end }}
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
-          resources: {{- include "flobc.scriptResources" . | default (toYaml .Values.genesis.resources) | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
+          {{- /* A script runs up to its loop to build the first model, so it needs a validator's memory and GPUs. */}}
+          resources: {{- toYaml (hasPrefix "script:" .Values.chain.task | ternary .Values.validators .Values.genesis).resources | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             {{- if $data }}

@@ -54,7 +54,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "grafana" "user" 472) | nindent 6 }}
+      {{- include "flobc.pod" $ids | nindent 6 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: grafana
@@ -84,7 +84,7 @@ spec:
           readinessProbe:
             httpGet: {path: /api/health, port: http}
             periodSeconds: 5
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml $own.resources | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/grafana/provisioning/datasources/source.yaml, subPath: source.yaml, readOnly: true}

@@ -20,10 +20,10 @@ data:
     process.roles=broker,controller
     {{- if $isReplicated }}
     controller.quorum.voters={{ join "," $voters }}
-    listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://0.0.0.0:9093
+    listeners=PLAINTEXT://:9092,CONTROLLER://:9093
     {{- else }}
     controller.quorum.bootstrap.servers=localhost:9093
-    listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://localhost:9093
+    listeners=PLAINTEXT://:9092,CONTROLLER://localhost:9093
     {{- end }}
     controller.listener.names=CONTROLLER
     listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
@@ -99,7 +99,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" (merge (dict "annotations" (dict "checksum/config" $checksum)) $ids) | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "kafka" "user" 1000) | nindent 6 }}
+      {{- include "flobc.pod" $ids | nindent 6 }}
       {{- if $isReplicated }}
       {{- include "flobc.spread" $ids | nindent 6 }}
       {{- if not .Values.kafka.bundled.affinity }}
@@ -136,7 +136,7 @@ spec:
           readinessProbe:
             tcpSocket: {port: kafka}
             periodSeconds: 5
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.kafka.bundled.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kafka}

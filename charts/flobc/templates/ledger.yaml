@@ -11,6 +11,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.ledgers.service.type }}
+  ipFamilyPolicy: {{ .Values.ledgers.service.ipFamilyPolicy }}
   selector: {{- include "flobc.selector" $ids | nindent 4 }}
   ports:
     - {name: grpc, port: 7000, targetPort: grpc}
@@ -30,7 +31,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "ledger" "user" 10001) | nindent 6 }}
+      {{- include "flobc.pod" $ids | nindent 6 }}
       {{- include "flobc.spread" $ids | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 13 s
       {{- with include "flobc.codeContainer" $ids }}
@@ -56,7 +57,7 @@ spec:
           # Wait until the Service sends no more requests to this pod.
           lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
           {{- include "flobc.probes" $ids | nindent 10 }}
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.ledgers.resources | nindent 12 }}
           volumeMounts:
             - {name: chain, mountPath: /chain, readOnly: true}

@@ -12,6 +12,10 @@ kind: NetworkPolicy
 metadata:
   name: {{ include "flobc.name" $ }}-{{ $role }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
+  {{- if eq $role "genesis" }}
+  # A hook like its Job, which runs before Helm creates other objects, in a namespace that may deny all traffic.
+  annotations: {{- include "flobc.genesisHook" $ | fromYaml | merge (dict "helm.sh/hook-weight" "-10") | toYaml | nindent 4 }}
+  {{- end }}
 spec:
   podSelector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
@@ -50,8 +54,10 @@ spec:
     {{- if ne $role "redis" }}
     # names
     - ports:
-        - {port: 53, protocol: UDP}
-        - {port: 53, protocol: TCP}
+        {{- range $policy.dnsPorts }}
+        - {port: {{ . }}, protocol: UDP}
+        - {port: {{ . }}, protocol: TCP}
+        {{- end }}
     {{- end }}
     {{- range $flow := $flows }}
     {{- if eq $flow.from $role }}

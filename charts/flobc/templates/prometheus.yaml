@@ -72,7 +72,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" (merge (dict "annotations" (dict "checksum/rules" $checksum)) $ids) | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "prometheus" "user" 65534 "token" true) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "prometheus" "token" true) | nindent 6 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: prometheus
@@ -94,7 +94,7 @@ spec:
           readinessProbe:
             httpGet: {path: /-/ready, port: http}
             periodSeconds: 5
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml $own.resources | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/prometheus, readOnly: true}

@@ -65,7 +65,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "reconfiguration" "user" 10001 "token" true) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "reconfiguration" "token" true) | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: reconfiguration
@@ -94,7 +94,7 @@ spec:
             {{- if $data }}
             - {name: FLOBC_DATA_DIR, value: /data-sets}
             {{- end }}
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.genesis.resources | nindent 12 }}
           volumeMounts:
             - {name: chain, mountPath: /chain, readOnly: true} # without hooks, this delays the pod until the chain exists

@@ -25,7 +25,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "redis" "user" 999) | nindent 6 }}
+      {{- include "flobc.pod" $ids | nindent 6 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: redis
@@ -52,7 +52,7 @@ spec:
             exec: {command: [sh, -c, 'test "$(redis-cli ping)" = PONG']}
             periodSeconds: 5
             timeoutSeconds: 3
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.redis.bundled.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}

@@ -61,7 +61,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "scale" "user" 10001 "token" true) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "scale" "token" true) | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: scale
@@ -76,10 +76,8 @@ spec:
           env:
             - {name: APPLIED, value: {{ $name | quote }}}
             - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
-            limits: {memory: 128Mi}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
+          resources: {{- toYaml .Values.ledgers.resources | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
       volumes:

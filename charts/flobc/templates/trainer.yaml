@@ -37,7 +37,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "trainer" "party" $set.party "user" 10001) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "trainer" "party" $set.party) | nindent 6 }}
       {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       shareProcessNamespace: true # as process 1, a program that still starts would miss SIGTERM, and be killed later
@@ -76,7 +76,7 @@ spec:
             httpGet: {port: metrics, path: /ready}
             periodSeconds: 2
             timeoutSeconds: 3
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.trainers.resources | nindent 12 }}
           volumeMounts: {{- include "flobc.learnerMounts" $ids | nindent 12 }}
       volumes: {{- include "flobc.learnerVolumes" $ids | nindent 8 }}

@@ -37,7 +37,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "validator" "party" $set.party "user" 10001) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "validator" "party" $set.party) | nindent 6 }}
       {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       shareProcessNamespace: true # as process 1, a program that still starts would miss SIGTERM, and be killed later
@@ -59,7 +59,7 @@ spec:
             - {name: grpc, containerPort: 7000}
             - {name: metrics, containerPort: 9100}
           {{- include "flobc.probes" $ids | nindent 10 }}
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.validators.resources | nindent 12 }}
           volumeMounts: {{- include "flobc.learnerMounts" $ids | nindent 12 }}
       volumes: {{- include "flobc.learnerVolumes" $ids | nindent 8 }}

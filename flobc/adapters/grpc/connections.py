@@ -32,13 +32,15 @@ logger = logging.getLogger(__name__)
 class TlsSettings:
     """PEM files: the authority's certificate, the node's own certificate, and its private key.
 
-    ``proxy``: the HTTP proxy through which a client tunnels its TLS connections, if any.
+    ``proxy``: the HTTP proxy through which a client tunnels its TLS connections, if any. ``server_name``: the name
+    that a client expects in a server's certificate, if it is not the host of its address.
     """
 
     ca: Path
     certificate: Path
     key: Path
     proxy: HttpProxy | None = None
+    server_name: str | None = None
 
 
 class TlsFiles:
@@ -47,6 +49,7 @@ class TlsFiles:
     def __init__(self, tls: TlsSettings) -> None:
         self._tls = tls
         self.proxy = tls.proxy
+        self.server_name = tls.server_name
         self._lock = threading.Lock()
         self._refusal = ""
         self._contents = self._read()
@@ -174,6 +177,8 @@ def _describe_absence(error: grpc.RpcError) -> str:
         return f"{code}, no answer in time"
     if refusal := re.search(r"HTTP proxy returned response code \d+", details):
         return f"{code}, the {refusal[0]}; check its user and password, and whether it allows this host and port"
+    if re.search("Hostname Verification Check failed|is not in peer certificate", details):
+        return f"{code}, its certificate does not name this host"
     if "handshake failed" in details:
         reason = details.partition("OPENSSL_internal:")[2].removesuffix(": OK") or "handshake failed"
         return f"{code}, no TLS connection: {reason}; check CA and address, and whether the server uses TLS"
@@ -331,6 +336,8 @@ def _open_channel(address: str, files: TlsFiles | None, *interceptors: Any) -> A
         options: dict[str, int | str] = dict(CLIENT_OPTIONS)
         if files.proxy is not None:
             options |= {"grpc.enable_http_proxy": 1, "grpc.http_proxy": files.proxy.url}
+        if files.server_name is not None:
+            options["grpc.default_authority"] = files.server_name
         channel = grpc.secure_channel(address, files.build_client_credentials(), options=list(options.items()))
     return grpc.intercept_channel(channel, TracePropagator(), *interceptors)
 

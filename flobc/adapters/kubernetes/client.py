@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import re
 import select
 import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import urllib3
@@ -24,14 +27,17 @@ RETRY_S = 2.0
 INSTANCE = "app.kubernetes.io/instance"
 COMPONENT = "app.kubernetes.io/component"
 """The labels on all objects of the chart: the release and the role."""
+RELEASE_RIGHTS = "`flobc docs kubernetes`"
 LOAD_RIGHTS = "`flobc docs load-tests`"
 SITE_RIGHTS = "`flobc docs sites-on-kubernetes`"
 _PASSING = (409, 429, 500, 502, 503, 504)
+_OWN_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+_HANDSHAKE = re.compile(r"Handshake status (\d+) (\w+)")
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """The parts of the Kubernetes API that FLoBC uses.
+    """The parts of the Kubernetes API that FLoBC uses, and the namespace that ``kubectl`` would use by default.
 
     The fields have the type Any, because the library declares every field of its own types as optional.
     """
@@ -39,6 +45,11 @@ class Cluster:
     apps: Any
     core: Any
     autoscaling: Any
+    namespace: str
+
+    def copy_core(self) -> Any:
+        """Return a new client of the core API. The library changes a client when it opens a websocket with it."""
+        return client.CoreV1Api(client.ApiClient(self.core.api_client.configuration))
 
 
 def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluster:
@@ -47,7 +58,7 @@ def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluste
     The first request opens the connection. **Raises** UsageError when there is no valid configuration.
     """
     try:
-        settings = _load(kubeconfig, context)
+        settings, namespace = _load(kubeconfig, context)
     except (ConfigException, OSError, ValueError, TypeError) as error:
         raise UsageError(
             f"There is no valid configuration for a cluster ({' '.join(str(error).split())}); give --kubeconfig FILE "
@@ -56,10 +67,10 @@ def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluste
     settings.retries = 1  # callers retry themselves
     settings.safe_chars_for_path_param = "/"  # keep slashes in proxied paths instead of %2F
     api = client.ApiClient(settings)
-    return Cluster(client.AppsV1Api(api), client.CoreV1Api(api), client.AutoscalingV2Api(api))
+    return Cluster(client.AppsV1Api(api), client.CoreV1Api(api), client.AutoscalingV2Api(api), namespace)
 
 
-def _load(kubeconfig: str | None, context: str | None) -> client.Configuration:
+def _load(kubeconfig: str | None, context: str | None) -> tuple[client.Configuration, str]:
     settings = client.Configuration()
     try:
         config.load_kube_config(kubeconfig, context, client_configuration=settings)
@@ -67,7 +78,10 @@ def _load(kubeconfig: str | None, context: str | None) -> client.Configuration:
         if kubeconfig is not None or context is not None:
             raise
         config.load_incluster_config(client_configuration=settings)
-    return settings
+        return settings, _OWN_NAMESPACE.read_text().strip()
+    contexts, current = config.list_kube_config_contexts(kubeconfig)
+    chosen: Any = next((each for each in contexts if each["name"] == context), current)
+    return settings, chosen["context"].get("namespace") or "default"
 
 
 @contextmanager
@@ -79,10 +93,12 @@ def in_our_words(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
     try:
         yield
     except ApiException as error:
-        reason = f"{error.status} {error.reason}"
-        if error.status in _PASSING or not error.status:
+        status, reason = _read_status(error)
+        if status in _PASSING or not status:
             raise TransientError(f"The cluster could not {what} ({reason}); try again later.", RETRY_S) from error
-        if error.status in (401, 403):
+        if objection := _find_objection(error):
+            raise UsageError(f"The cluster refused to {what} ({objection}); ask its operators.") from error
+        if status in (401, 403):
             raise UsageError(
                 f"You are not allowed to {what} in this cluster ({reason}); {rights} lists the required rights."
             ) from error
@@ -94,16 +110,20 @@ def in_our_words(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
         ) from error
 
 
-def require_ledgers(cluster: Cluster, namespace: str, release: str) -> None:
-    """Check that a release with ledgers exists. **Raises** UsageError, TransientError."""
-    with in_our_words(f"list the Deployments of {namespace}"):
-        listed = cluster.apps.list_namespaced_deployment(
-            namespace, label_selector=f"{INSTANCE}={release},{COMPONENT}=ledger", _request_timeout=TIMEOUT_S
-        ).items
-    if not listed:
-        raise UsageError(
-            f"There is no release {release} with ledgers in namespace {namespace}; see: helm list --all-namespaces"
-        )
+def _read_status(error: ApiException) -> tuple[int, str]:
+    """Return the HTTP status as a number and in words. For a websocket, the library has it only in its message."""
+    if not error.status and (handshake := _HANDSHAKE.match(error.reason or "")):
+        return int(handshake[1]), f"{handshake[1]} {handshake[2]}"
+    return error.status or 0, f"{error.status} {error.reason}"
+
+
+def _find_objection(error: ApiException) -> str | None:
+    """Return why a quota or a policy has refused an object. Kubernetes answers 403 then, as for missing rights."""
+    with contextlib.suppress(ValueError, TypeError, KeyError):
+        _, is_forbidden, objection = json.loads(error.body or "")["message"].partition(" is forbidden: ")
+        if is_forbidden and not objection.startswith("User "):
+            return str(objection)
+    return None
 
 
 _HOST = "127.0.0.1"
@@ -127,6 +147,7 @@ class PodForward:
         self._release = release
         self._role = role
         self._port = port
+        self._rights = SITE_RIGHTS if role == "site" else RELEASE_RIGHTS
         self._listener = socket.create_server((_HOST, 0))
         self._listener.settimeout(_POLL_S)
         self._stopped = threading.Event()
@@ -139,7 +160,8 @@ class PodForward:
 
     def __enter__(self) -> PodForward:
         if self._index is None:
-            self._find_pod()  # fail early when the release has no such pod
+            with self._connect():  # fail early without such a pod or the right, because a client sees no reason
+                pass
         self._thread.start()
         return self
 
@@ -158,26 +180,23 @@ class PodForward:
 
     def _carry(self, near: socket.socket) -> None:
         """Copy bytes in both directions until one side closes. Without a ready pod, close the client's connection."""
-        with near, contextlib.suppress(FlobcError, OSError):
-            # portforward() patches its API client for the websocket, so it needs one of its own
-            core = client.CoreV1Api(client.ApiClient(self._cluster.core.api_client.configuration))
-            with in_our_words(f"reach a {self._role}"):
-                forward = portforward(
-                    core.connect_get_namespaced_pod_portforward,
-                    self._find_pod(),
-                    self._namespace,
-                    ports=str(self._port),
-                )
-            far = forward.socket(self._port)
+        with near, contextlib.suppress(FlobcError, OSError), self._connect() as far:
+            _pass_both_ways(near, far, self._stopped)
+
+    @contextmanager
+    def _connect(self) -> Iterator[socket.socket]:
+        pod = self._find_pod()
+        with in_our_words(f"forward a port of the pod {pod}", self._rights):
+            request = self._cluster.copy_core().connect_get_namespaced_pod_portforward
+            forward = portforward(request, pod, self._namespace, ports=str(self._port))
+        with contextlib.closing(forward):
             try:
-                _pass_both_ways(near, far, self._stopped)
+                yield forward.socket(self._port)
             finally:
-                far.close()
-                forward.close()
+                _drain(forward.socket(self._port))
 
     def _find_pod(self) -> str:
-        rights = SITE_RIGHTS if self._role == "site" else LOAD_RIGHTS
-        with in_our_words(f"list the pods of {self._namespace}", rights):
+        with in_our_words(f"list the pods of {self._namespace}", self._rights):
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={self._role}",
@@ -186,16 +205,27 @@ class PodForward:
         if self._index is not None:  # the first ordinal need not be 0
             pods.sort(key=lambda pod: (len(pod.metadata.name), pod.metadata.name))
             pods = pods[self._index : self._index + 1]
-        ready = [pod.metadata.name for pod in pods if _is_ready(pod)]
+        ready = [pod.metadata.name for pod in pods if is_ready(pod)]
         if not ready:
-            raise TransientError(f"No {self._role} of release {self._release} is ready; check its pods.", _POLL_S)
+            doctor = f"flobc doctor --release {self._release} -n {self._namespace}"
+            raise TransientError(f"No {self._role} of release {self._release} is ready; see why: {doctor}", _POLL_S)
         return str(ready[0])
 
 
-def _is_ready(pod: Any) -> bool:
+def is_ready(pod: Any) -> bool:
+    """Return whether a pod is ready, and not about to end."""
     conditions = pod.status.conditions or ()
     is_leaving = pod.metadata.deletion_timestamp is not None
     return not is_leaving and any(each.type == "Ready" and each.status == "True" for each in conditions)
+
+
+def _drain(far: socket.socket) -> None:
+    """Let the library's thread close its end first. It prints a traceback if ours is closed with unread bytes."""
+    far.settimeout(_POLL_S)
+    with contextlib.suppress(OSError):
+        far.shutdown(socket.SHUT_WR)
+        while far.recv(_PIECE_BYTES):
+            pass
 
 
 def _pass_both_ways(near: socket.socket, far: socket.socket, stopped: threading.Event) -> None:

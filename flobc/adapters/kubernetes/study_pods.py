@@ -11,7 +11,7 @@ import copy
 import math
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -19,6 +19,7 @@ from typing import Any
 from kubernetes.client.exceptions import ApiException
 
 from flobc.adapters.kubernetes.client import SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
+from flobc.adapters.kubernetes.pod_problems import describe_problem
 from flobc.errors import UsageError
 from flobc.ports.sites import EXIT_NO_PROXY, EXIT_NOT_ISOLATED, PROXY_PORT, Assignment, Proxy
 
@@ -37,8 +38,6 @@ _WORK = "/study/work"
 _DATA = "/study/data"
 _CLAIM_PATH = re.compile(r"claim:([a-z0-9][a-z0-9.-]*)(?:/(.*))?")
 _FILE = re.compile(r".*[^/]\.[A-Za-z][A-Za-z0-9]*")
-_STARTING = ("ContainerCreating", "PodInitializing")
-_SLOW_START_S = 120.0
 _NETWORK_PROBLEMS = {
     EXIT_NOT_ISOLATED: "runs no code, because its NetworkPolicy has no effect; use a network plugin that enforces it, "
     "and let no other policy allow egress from this pod",
@@ -157,7 +156,7 @@ class PodRunner:
         self._started = {}
         for name, pod in by_study.items():
             phase, since_s = self._states[pod.metadata.uid]
-            self._started[name] = _describe_problem(pod, now_s - since_s)
+            self._started[name] = describe_problem(pod, now_s - since_s, _NETWORK_PROBLEMS)
             # A pod of an earlier site has that site's template, and the garbage collector may take long to delete it.
             is_ours = any(owner.uid == self._site.uid for owner in pod.metadata.owner_references or ())
             if not is_ours or phase == "Succeeded" or (phase == "Failed" and now_s - since_s >= BACKOFF_S):
@@ -238,33 +237,3 @@ def _add_datasets(spec: dict[str, Any], datasets: Mapping[str, _ClaimPath]) -> N
 
 def _mount_read_only(volume: str, inside: str, target: str) -> dict[str, Any]:
     return {"name": volume, "mountPath": target, "subPath": inside, "readOnly": True}
-
-
-def _describe_problem(pod: Any, phase_age_s: float) -> str | None:
-    """Return why a pod does not run, or None if it runs, starts or stops as it should."""
-    if pod.metadata.deletion_timestamp is not None and pod.status.phase != "Failed":
-        return None
-    problem = next(_list_problems(pod.status), None)
-    if problem is None and pod.status.phase == "Pending" and phase_age_s >= _SLOW_START_S:
-        # Only events tell a large image from a volume that cannot be mounted.
-        problem = "has not started yet; kubectl describe shows whether it waits for its image or a volume"
-    return problem and f"the pod {pod.metadata.name} {' '.join(problem.split()).rstrip('.')}"
-
-
-def _list_problems(status: Any) -> Iterator[str]:
-    if status.reason:  # such as an eviction
-        yield f"has ended ({status.reason}): {status.message}"
-    for condition in status.conditions or ():
-        if condition.type == "PodScheduled" and condition.status == "False":
-            yield f"cannot be scheduled: {condition.message}"
-    for container in (*(status.container_statuses or ()), *(status.init_container_statuses or ())):
-        waiting = container.state.waiting
-        ended = container.state.terminated
-        if waiting is not None and waiting.reason not in _STARTING:
-            yield f"cannot start {container.name} ({waiting.reason}): {waiting.message}"
-        elif ended is not None and ended.reason == "OOMKilled":
-            yield f"ran out of memory in {container.name} (OOMKilled); raise its limit in the site's Helm values"
-        elif ended is not None and ended.exit_code in _NETWORK_PROBLEMS:
-            yield _NETWORK_PROBLEMS[ended.exit_code]
-        elif ended is not None and ended.exit_code:
-            yield f"has failed: {container.name} exited with {ended.exit_code}"

@@ -24,6 +24,7 @@ from prometheus_client import (
 
 from flobc.adapters.prometheus.metric_definitions import CATALOGUE, PHASE_PATH, Phase
 from flobc.errors import UsageError
+from flobc.host.listeners import choose_host
 from flobc.ports.telemetry import Meter
 
 _KINDS = {"counter": Counter, "gauge": Gauge, "histogram": Histogram}
@@ -62,7 +63,7 @@ class Metrics(Meter):
         """
         host, _, port = address.rpartition(":")
         try:
-            self._server = start_http_server(int(port), host or "0.0.0.0", self._registry)
+            self._server = start_http_server(int(port), choose_host(host), self._registry)
         except (OSError, ValueError, OverflowError) as error:
             raise UsageError(f"Cannot serve metrics at {address} ({error}); choose another HOST:PORT.") from error
         self._server[0].set_app(self._answer)

@@ -244,7 +244,8 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
         raise UsageError(
             "A report needs the chain's log, which ledgers do not have; use flobc explorer, or an archive."
         )
-    out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
+    beside = Path() if location.release.name else root.parent
+    out = out or (root / "report" if root.is_dir() else beside / f"{root.stem}-report")
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
     with closing(location.open()) as reader, show_steps("reading", console) as progress:

@@ -13,9 +13,9 @@ import click
 from flobc.cli.chain_location import read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
-from flobc.cli.release_location import ReleaseLocation
+from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import genesis_option, kafka_option, ledger_option, redis_option, system_option
-from flobc.cli.site_location import SiteLocation, site_release_options
+from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
@@ -35,7 +35,7 @@ EXIT_PROBLEM = 1
 @ledger_option()
 @genesis_option()
 @option("--rounds", whole(1), "number of rounds that the chain trains; after them, it may stand still")
-@site_release_options
+@declare_release_options("the Helm release of a chain or of a site")
 def doctor(
     root: Path | None,
     release: ReleaseLocation,
@@ -48,15 +48,19 @@ def doctor(
 ) -> None:
     """Find faults of a chain's servers, and say how to fix them.
 
-    --dir checks all servers that a system names. With --genesis, the chain's topics and validators are checked too.
-    For a site, give its --dir or its --release. The exit code is 1 if there is a problem.
+    --dir and --release check all of a system or of a site. For single servers, add --genesis to check the chain's
+    topics and validators too. The exit code is 1 if there is a problem.
     """
     findings = []
-    if release.name or (root is not None and (root / SECRETS).exists()):
-        if kafka or redis or ledger or genesis_path or rounds:
-            raise UsageError("A site knows its servers; give only --dir or --release.")
-        with SiteLocation(root, release).open() as client:
-            results: Iterable[CheckResult] = list(examine_site(read_overview(client), int(time.time()), root))
+    results: Iterable[CheckResult]
+    if release.name:
+        if root or kafka or redis or ledger or genesis_path:
+            raise UsageError("A release knows its servers; give only --release.")
+        results = _examine_release(release, rounds)
+    elif root is not None and (root / SECRETS).exists():
+        if kafka or redis or ledger or genesis_path:
+            raise UsageError("A site knows its servers; give only --dir.")
+        results = _examine_site(SiteLocation(root, release), rounds)
     else:
         target = read_target(root, kafka, redis, ledger, genesis_path)
         results = examine(dataclasses.replace(target, rounds=rounds or target.rounds))
@@ -71,6 +75,21 @@ def doctor(
         raise click.exceptions.Exit(EXIT_PROBLEM)
 
 
+def _examine_release(release: ReleaseLocation, rounds: int | None) -> Iterable[CheckResult]:
+    from flobc.ops.release_doctor import check_site_pod, examine_release  # noqa: PLC0415 - optional package
+
+    if not release.is_site:
+        return examine_release(release.found, rounds)
+    return list(check_site_pod(release.found)) or _examine_site(SiteLocation(None, release), rounds)
+
+
+def _examine_site(location: SiteLocation, rounds: int | None) -> list[CheckResult]:
+    if rounds:
+        raise UsageError("A site knows the rounds of its studies; leave --rounds out.")
+    with location.open() as client:
+        return list(examine_site(read_overview(client), int(time.time()), location.directory))
+
+
 def read_target(
     root: Path | None, kafka: str | None, redis: str | None, ledger: str | None, genesis_path: Path | None
 ) -> DoctorTarget:
@@ -82,7 +101,7 @@ def read_target(
         "genesis": None if genesis_path is None else read_genesis(genesis_path),
     }
     if root is None and all(given[name] is None for name in ("kafka", "redis", "ledgers")):
-        raise UsageError("flobc doctor needs something to check: --dir DIR, --kafka, --redis or --ledger.")
+        raise UsageError("flobc doctor needs something to check: --dir, --release, --kafka, --redis or --ledger.")
     target = DoctorTarget() if root is None else find_target(root)
     return dataclasses.replace(target, **{name: value for name, value in given.items() if value is not None})
 

@@ -10,7 +10,6 @@ from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
-from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DEFAULT_PORT, PORT, genesis_option
 from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import text
@@ -26,28 +25,24 @@ from flobc.site.public_files import read_overview
 @genesis_option()
 @option("--host", text("a host", metavar="HOST"), "host to listen on", default="127.0.0.1")
 @option("--port", PORT, "port to listen on; 0 for any free port", default=DEFAULT_PORT)
-@declare_release_options("the Helm release of a site", "a site on Kubernetes (in place of PATH)")
-def explorer(
-    location: ChainLocation, release: ReleaseLocation, genesis_path: Path | None, host: str, port: int, console: Console
-) -> None:
+def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
     """Show a chain, a site or a study's results as web pages, until Ctrl-C.
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     With ledgers, give --genesis too, or a dishonest ledger could show another chain.
-    For a site's directory, this shows the steward's page. For a study's export, it shows the results.
+    For a site's directory or release, this shows the steward's page. For a study's export, it shows the results.
     """
     require_extras("explorer")
-    if genesis_path is not None and not location.addresses:
+    is_stewards_page = location.given is None and location.release.is_site
+    if genesis_path is not None and (is_stewards_page or not location.addresses):
         raise UsageError(
             "--genesis is only for chains that ledgers serve. A directory or an export contains its genesis; leave "
             "--genesis out."
         )
-    if release != ReleaseLocation():
-        if location != ChainLocation():
-            raise UsageError("A site on Kubernetes has no PATH and no options for TLS; give either those or --release.")
-        _show_site(SiteLocation(None, release), host, port, console)
+    if is_stewards_page:
+        _show_site(SiteLocation(None, location.release), host, port, console)
     elif location.path is not None and (location.path / POLICY).exists():
-        _show_site(SiteLocation(location.path, release), host, port, console)
+        _show_site(SiteLocation(location.path, location.release), host, port, console)
     elif location.path is not None and is_study_folder(location.path):
         _show_results(location.path, host, port, console)
     else:
@@ -86,7 +81,8 @@ def _announce_and_wait(source: str, address: str, console: Console) -> None:
 
 
 def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
-    is_served = bool(location.addresses)
+    # Whoever can change a release's ledgers can change its genesis too.
+    is_trusted = genesis_path is not None or location.release.name is not None or not location.addresses
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     reader = location.watch(genesis)
     from flobc.explorer.server import WebServer  # noqa: PLC0415
@@ -97,8 +93,8 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
     except TransientError:  # the explorer itself waits for the ledgers
         console.warn("No ledger answers, so the pages will lack a study's names; start again later to see them.")
         annotations = Annotations() if location.path is None else find_annotations(location.path)
-    server = WebServer(Explorer(reader, is_trusted=genesis is not None or not is_served, annotations=annotations))
+    server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations))
     try:
-        _announce_and_wait(reader.name, server.start(f"{host}:{port}"), console)
+        _announce_and_wait(location.describe(reader), server.start(f"{host}:{port}"), console)
     finally:
         server.stop()

@@ -25,7 +25,6 @@ from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
 from flobc.cli.output import Console, replace_infinite, show_share
-from flobc.cli.release_location import ReleaseLocation, release_options
 from flobc.cli.run_directories import check_parent_folder, require_unused
 from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
@@ -73,7 +72,6 @@ def model() -> None:
 @chain_id_option
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
 @force_option
-@release_options
 @bundle(
     "wait_s",
     lambda wait, timeout_s: timeout_s if wait else 0.0,
@@ -83,7 +81,6 @@ def model() -> None:
 )
 def export(
     location: ChainLocation,
-    release: ReleaseLocation,
     wait_s: float,
     out: Path,
     height: Height,
@@ -96,33 +93,28 @@ def export(
 ) -> None:
     """Write a model as safetensors, with a manifest for checking it against the chain.
 
-    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run). For a
-    chain on Kubernetes, give --release instead. Run this in the task's folder, so that it finds the frozen tensors.
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run). Run
+    this in the task's folder, so that it finds the frozen tensors.
     """
     check_parent_folder(out)
     if out.suffix and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
-    if wait_s and not (release.name or location.addresses):
-        raise UsageError("--wait works only with a running chain; give --release or the address of a ledger.")
-    with release.forward(location, wait_s) as location:  # noqa: PLR1704 - the same chain, at a local address
-        if wait_s:
-            wait_for_block(location, None if height == "best" else height, wait_s, console)
-        reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
-        require_chain_id(reader.genesis, chain_id)
-        height = choose_height(reader, height, location.path, console)
-        if height:
-            require_height(height, "--height", reader.height)
-        encoding = find_encoding_for_export(location.path, reader.genesis.model) if out.suffix else None
-        if encoding is not None:
-            manifest = export_model(reader, out, height, force=force, encoding=encoding)
-        elif out.suffix:
-            task, _ = load_task_and_data(reader.genesis, location.path, console, with_test=False)
-            manifest = export_model(reader, out, height, force=force, task=task)
-        else:
-            task, splits = load_task_and_data(reader.genesis, location.path, console, with_test=True)
-            manifest = export_folder(
-                reader, out, height, task, key=sign, splits=splits, sites=load_sites(location.path)
-            )
+    if wait_s:
+        wait_for_block(location, None if height == "best" else height, wait_s, console)
+    reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
+    require_chain_id(reader.genesis, chain_id)
+    height = choose_height(reader, height, location.path, console)
+    if height:
+        require_height(height, "--height", reader.height)
+    encoding = find_encoding_for_export(location.path, reader.genesis.model) if out.suffix else None
+    if encoding is not None:
+        manifest = export_model(reader, out, height, force=force, encoding=encoding)
+    elif out.suffix:
+        task, _ = load_task_and_data(reader.genesis, location.path, console, with_test=False)
+        manifest = export_model(reader, out, height, force=force, task=task)
+    else:
+        task, splits = load_task_and_data(reader.genesis, location.path, console, with_test=True)
+        manifest = export_folder(reader, out, height, task, key=sign, splits=splits, sites=load_sites(location.path))
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
@@ -144,6 +136,8 @@ def choose_height(reader: ChainReader, height: Height, root: Path | None, consol
 def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, console: Console) -> None:
     """Wait until the ledgers have the block of this height (default: 1). **Raises** TransientError after ``wait_s``."""
     wanted = 1 if height is None else height
+    if location.release.is_site or not (location.release.name or location.addresses):
+        raise UsageError("--wait works only with a running chain; give its --release or the address of a ledger.")
     console.say(f"Waiting for block {wanted} ...")
 
     def require_block() -> None:

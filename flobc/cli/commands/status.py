@@ -53,7 +53,7 @@ def status(location: ChainLocation, console: Console) -> None:
     path = location.path
     annotations = location.read_annotations(reader)
     attendance = find_attendance(reader)
-    data = describe_chain(reader, path, attendance, annotations.rounds)
+    data = describe_chain(reader, path, attendance, annotations.rounds) | {"path": location.describe(reader)}
     records = {} if path is None else find_records(path)
     spent = read_spending(reader)
     traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
@@ -167,7 +167,6 @@ def describe_chain(
         **describe_trainers(params, genesis.trainers if attendance is None else attendance.trainers),
         **({} if attendance is None else {"trainers_taking_part": attendance.taking_part}),
         **({} if core is None else describe_forgetting(core)),
-        "path": reader.name if path is None else str(path),
     }
 
 

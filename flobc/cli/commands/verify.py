@@ -62,7 +62,7 @@ def verify(
     PATH is a run, a system, an exported chain, an archive, the folder of a model or of a study, or ledgers as
     HOST:PORT,HOST:PORT (default: the newest run). Several parts of one chain are verified as one.
     """
-    locations = [location, *(dataclasses.replace(location, given=given) for given in more)]
+    locations = location.list_parts(more)
     tls = next((each for each in locations if each.addresses), location).read_tls()
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
         if more or full or key_file or secrets:

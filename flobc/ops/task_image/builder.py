@@ -162,8 +162,7 @@ def _download_weights(recipe: Recipe, context: Path, image: str, task: str) -> i
 def _run_trial(recipe: Recipe, image: str, task: str, options: Sequence[str], advice: str) -> Measurement:
     name = f"flobc-trial-{uuid.uuid4().hex[:12]}"
     as_in_pod = ["--read-only", "--tmpfs", "/tmp:exec", "--cap-drop", "ALL", "--env", "OMP_NUM_THREADS=1"]
-    # This user can read the data and delete the downloads. torch asks for a user's name, which the image lacks.
-    user = ["--user", f"{os.getuid()}:{os.getgid()}", "--env", "USER=flobc"]
+    user = ["--user", f"{os.getuid()}:{os.getgid()}"]  # who can read the data and delete the downloads
     data = [] if recipe.data is None else ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
     program = ["--entrypoint", "python", image, "-m", _TRIAL, task, *([_DATA] if data else [])]
     try:

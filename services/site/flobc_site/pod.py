@@ -9,17 +9,18 @@ from pathlib import Path
 from flobc.adapters.kubernetes import connect
 from flobc.adapters.kubernetes.sites import ConfigMapInbox, serving_files
 from flobc.adapters.kubernetes.study_pods import PodRunner, SitePod
+from flobc.host.listeners import listen
 from flobc.ports.sites import CLOSED_PORT, PROXY_PORT
 from flobc.site.directory import POLICY, SECRETS, SiteDirectory, load_document
 from flobc.studies.federation import FederationFile
 from flobc_site.proxy import build_proxy
 from flobc_site.service import exiting_on_error, run_site
-from flobc_site.tunnels import Tunnels, listen
+from flobc_site.tunnels import Tunnels
 
 _ROOT = Path("/site")
 _CONFIG = Path("/config")
 _SECRETS = Path("/secrets")
-_METRICS = "0.0.0.0:9100"
+_METRICS = "[::]:9100"
 
 
 def build_parser() -> ArgumentParser:

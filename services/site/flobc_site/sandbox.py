@@ -21,6 +21,7 @@ from pathlib import Path
 
 from flobc.errors import PACKAGES, UsageError
 from flobc.host.cache_directory import get_cache
+from flobc.host.listeners import listen
 from flobc.ops.local.launcher import HOST, ONE_THREAD
 from flobc.ports.sites import Assignment
 from flobc.site.directory import SiteDirectory
@@ -28,7 +29,7 @@ from flobc.site.study_folder import NODES, StudyFolder, get_node
 from flobc.studies.policy import SitePolicy
 from flobc_site.proxy import SiteProxy
 from flobc_site.sandbox_network import SandboxNetwork
-from flobc_site.tunnels import Tunnels, listen
+from flobc_site.tunnels import Tunnels
 
 _STOP_S = 40.0
 """After this time a stopping study is killed. Its supervisor gives nodes and Redis 15 s each."""

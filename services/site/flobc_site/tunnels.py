@@ -101,15 +101,6 @@ class Tunnels:
             self._clients[listener, host] += 1
 
 
-def listen(host: str, port: int) -> socket.socket:
-    """Return a listener. The host ``[::]`` means all addresses, also on a machine without IPv6. **Raises** OSError."""
-    host = host.strip("[]")
-    if host == "::" and not socket.has_dualstack_ipv6():
-        host = ""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    return socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
-
-
 def _copy(source: socket.socket, target: socket.socket) -> None:
     with suppress(OSError):
         while piece := source.recv(_PIECE_BYTES):

@@ -2,7 +2,7 @@
 
 Usage: python -m tests.support.cluster.policies KUBECONFIG FOLDER
 
-Of the traffic between a pod and the node itself, it filters only DNS. A new pod is not filtered until the next poll.
+The node itself may connect to all pods, as in every cluster. A new pod is not filtered until the next poll.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Item = dict[str, Any]
 CHAINS = {"Egress": "FLOBC-EGRESS", "Ingress": "FLOBC-INGRESS"}
 JUMPS = (
     *(("mangle", "FORWARD", "-j", chain) for chain in CHAINS.values()),
-    *(("mangle", "INPUT", "-p", protocol, "--dport", "53", "-j", CHAINS["Egress"]) for protocol in ("udp", "tcp")),
+    ("mangle", "INPUT", "-j", CHAINS["Egress"]),
 )
 """The rules that lead to the chains. They see a pod's address in place of its Service's."""
 _POLL_S = 1.0

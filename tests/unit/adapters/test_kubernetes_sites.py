@@ -74,9 +74,10 @@ def runner(cluster: Cluster, logins: Logins, clock: Clock) -> PodRunner:
 def client(api: KubeApi, cluster: Cluster, tmp_path: Path) -> Iterator[SiteClient]:
     api.add_pod("site", 0, "south")
     (tmp_path / "public" / "results").mkdir(parents=True)
-    with serving_files(tmp_path / "public", 0) as port, open_site_client(cluster, NAMESPACE, "south") as opened:
+    with serving_files(tmp_path / "public", 0) as port:
         api.ports["south-site-0", FILES_PORT] = ("127.0.0.1", port)
-        yield opened
+        with open_site_client(cluster, NAMESPACE, "south") as opened:
+            yield opened
 
 
 def build_status(phase: str, **state: Any) -> dict[str, Any]:

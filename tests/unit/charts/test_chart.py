@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 import pytest
+import yaml
 from kubernetes.utils import parse_quantity
 
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, TrainerSettings, ValidatorSettings
@@ -116,6 +117,25 @@ def test_every_pod_is_restricted(example: str) -> None:
             assert context["readOnlyRootFilesystem"] is True, name
             assert context["capabilities"] == {"drop": ["ALL"]}, name
             assert not any("hostPort" in port for port in container.get("ports", [])), name
+
+
+def test_no_pod_names_a_user_if_the_platform_assigns_one() -> None:
+    values = load_values("kind") | yaml.safe_load((CHART / "values-openshift.yaml").read_text())
+    for name, _, pod in list_pods(render(values)):
+        contexts = [pod["securityContext"], *(container["securityContext"] for container in list_containers(pod))]
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & {key for context in contexts for key in context}, name
+        assert pod["securityContext"]["runAsNonRoot"] is True, name
+
+
+def test_values_can_give_every_container_the_limit_that_a_quota_asks_for() -> None:
+    limited = {"resources": {"limits": {"cpu": 2}}}
+    values = load_values("everything") | {"development": True, "scaling": "external"}
+    values |= dict.fromkeys(("trainers", "validators", "ledgers", "explorer", "genesis"), limited)
+    values |= {name: {"bundled": limited} for name in ("kafka", "redis")}
+    values["archive"] = {"enabled": True, "to": "archive"} | limited
+    values["monitoring"] = {"bundled": {"enabled": True, "prometheus": limited, "grafana": limited}}
+    for name, _, pod in list_pods(render(values)):
+        assert all(container["resources"]["limits"]["cpu"] == 2 for container in list_containers(pod)), name
 
 
 @every_example

@@ -100,9 +100,9 @@ def test_the_notes_say_how_to_open_grafana_and_prometheus() -> None:
     services = list_names(render(values), "Service")
     for role, port in (("grafana", 3000), ("prometheus", 9090)):
         assert f"r1-flobc-{role}" in services
-        assert f"http://127.0.0.1:{port}" in notes
         assert f"kubectl -n prod port-forward service/r1-flobc-{role} {port}\n" in notes
-    assert "without a login" in notes
+    assert "WARNING" not in notes
+    assert "have no login" in render_files(values | {"networkPolicy": {"enabled": False}})["NOTES.txt"]
     assert "grafana" not in render_files({})["NOTES.txt"]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.chart import EXAMPLES, Item, list_pods, render, render_example
+from tests.support.chart import EXAMPLES, Item, find, list_pods, render, render_example
 
 NEEDED = {
     ("trainer", "kafka", 9092),
@@ -143,6 +143,19 @@ def test_other_parties_come_in_where_they_are_named() -> None:
             if any(rule.get("from") == peers for rule in policy["ingress"] or [])
         }
         assert actual == roles
+
+
+def test_the_genesis_job_has_its_policy_before_it_starts() -> None:
+    """Helm creates other objects only after the hooks, and the namespace may deny all traffic by default."""
+    items = render_example("default")
+    policy = find(items, "NetworkPolicy", "r1-flobc-genesis")["metadata"]["annotations"]
+    job = find(items, "Job", "r1-flobc-genesis")["metadata"]["annotations"]
+    assert policy["helm.sh/hook"] == job["helm.sh/hook"]
+    assert int(policy["helm.sh/hook-weight"]) < int(job["helm.sh/hook-weight"])
+
+
+def test_names_are_asked_for_at_the_ports_of_the_cluster() -> None:
+    assert list_outside(render({"networkPolicy": {"dnsPorts": [53, 5353]}}), "trainer") == {53, 5353}
 
 
 def test_there_are_no_policies_where_they_are_not_wanted() -> None:

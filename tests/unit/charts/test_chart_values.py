@@ -301,8 +301,11 @@ def test_the_notes_name_what_is_there_and_what_stays(example: str) -> None:
             kind, slash, name = word.partition("/")
             if slash and kind in ("statefulset", "deployment", "service"):
                 assert name in list_names(items, {"statefulset": "StatefulSet"}.get(kind, kind.capitalize())), line
-    assert "helm test r1 -n prod" in notes
-    assert "resource-policy: keep" in notes
+    commands = re.findall(r"  flobc (.*) --release r1 -n prod", notes)
+    assert ("chain watch" in commands) == ("r1-flobc-ledger" in list_names(items, "Deployment"))
+    assert "doctor" in commands
+    assert len(notes.splitlines()) <= 15
+    assert "helm uninstall keeps" in notes
     assert "{{" not in notes
 
 

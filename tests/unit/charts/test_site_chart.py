@@ -27,7 +27,8 @@ EVERYTHING: Item = {
     "nodeSelector": {"gpu": "yes"},
     "tolerations": [{"operator": "Exists"}],
     "site": {"extraEnv": [{"name": "FLOBC_KAFKA_USER", "value": "s"}]},
-    "studies": {"runtimeClassName": "gvisor", "supplementalGroups": [1000000]},
+    "studies": {"runtimeClassName": "gvisor"},
+    "podSecurityContext": {"supplementalGroups": [1000000]},
     "networkPolicy": {
         "peers": [{"ipBlock": {"cidr": "10.0.0.0/8"}}],
         "monitoring": [{"namespaceSelector": {}}],
@@ -134,6 +135,19 @@ def test_a_study_s_pod_is_restricted_and_has_nothing_of_the_site_but_its_claim()
     assert all(container["securityContext"] == restricted for container in (*containers, *site["containers"]))
 
 
+def test_the_platform_may_assign_the_user() -> None:
+    items = render_site(podSecurityContext={"runAsUser": None, "runAsGroup": None, "fsGroup": None})
+    assert "10001" not in json.dumps(items)
+
+
+def test_a_study_s_pod_has_the_site_s_user_but_changes_no_file_s_group() -> None:
+    items = render_site(podSecurityContext={"runAsUser": 1000660000, "supplementalGroups": [7]})
+    site = get_pod(items, "south-site")["securityContext"]
+    assert site["runAsUser"] == 1000660000
+    del site["fsGroup"], site["fsGroupChangePolicy"]
+    assert get_study_template(items)["spec"]["securityContext"] == site
+
+
 def test_studies_run_on_the_site_s_node_unless_its_volume_is_shared() -> None:
     assert "podAffinity" in get_study_template(render_site())["spec"]["affinity"]
     assert "affinity" not in get_study_template(render_site(storage={"accessMode": "ReadWriteMany"}))["spec"]
@@ -176,7 +190,8 @@ def test_studies_and_jobs_may_connect_only_to_the_proxy_and_nothing_to_a_job() -
     clients = ("study", "job")
     assert set(list(list_rules("Egress", items))[1:]) == {
         *(f"-s {pod} -d site -p tcp --dport {PROXY_PORT}:{PROXY_PORT} -j RETURN" for pod in clients),
-        *(f"-s {pod} -j DROP" for pod in clients),
+        "-s site -d 0.0.0.0/0  -j RETURN",  # also in a namespace that denies all by default
+        *(f"-s {pod} -j DROP" for pod in ("site", *clients)),
     }
     ports = (PROXY_PORT, CLOSED_PORT)
     assert set(list(list_rules("Ingress", items))[1:]) == {

@@ -13,7 +13,7 @@ metadata:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation # keep the pod until the next test, because Helm 3 reads the logs after deleting
 spec:
-  {{- include "flobc.pod" (dict "root" . "role" "test" "user" 10001) | nindent 2 }}
+  {{- include "flobc.pod" $ids | nindent 2 }}
   restartPolicy: Never
   activeDeadlineSeconds: 300
   containers:
@@ -30,10 +30,8 @@ spec:
         - {name: FLOBC_DATA, value: /tmp}
         - {name: FLOBC_VALIDATORS, value: ""}
         {{- include "flobc.redisAccess" . | nindent 8 }}
-      securityContext: {{- include "flobc.container" . | nindent 8 }}
-      resources:
-        requests: {cpu: 50m, memory: 128Mi}
-        limits: {memory: 512Mi}
+      securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 8 }}
+      resources: {{- toYaml .Values.ledgers.resources | nindent 8 }}
       volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}
         - {name: tmp, mountPath: /tmp}

@@ -1,0 +1,177 @@
+"""A Helm release of a chain or of a site, as commands find it by the labels of its objects."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from kubernetes.stream import stream
+
+from flobc.adapters.kubernetes.client import (
+    COMPONENT,
+    INSTANCE,
+    RELEASE_RIGHTS,
+    RETRY_S,
+    TIMEOUT_S,
+    Cluster,
+    PodForward,
+    in_our_words,
+    is_ready,
+)
+from flobc.adapters.kubernetes.pod_problems import describe_problem
+from flobc.errors import TransientError, UsageError
+
+LEDGER_PORT = 7000
+_CHART = "app.kubernetes.io/name"
+_SITE_CHART = "flobc-site"
+
+
+@dataclass(frozen=True)
+class Workload:
+    """A StatefulSet or Deployment, with the literal variables of its main container."""
+
+    name: str
+    role: str
+    wanted: int
+    ready: int
+    environment: Mapping[str, str]
+
+
+@dataclass(frozen=True)
+class Pod:
+    """A pod. ``problem`` is a clause that says why it does not run."""
+
+    name: str
+    role: str
+    is_running: bool
+    is_ready: bool
+    problem: str | None
+
+
+@dataclass(frozen=True)
+class Output:
+    """What a command in a pod has printed, and its exit code."""
+
+    stdout: str
+    stderr: str
+    exit_code: int
+
+
+@dataclass(frozen=True)
+class Release:
+    """A release in a namespace. All members **raise** UsageError or TransientError if the cluster refuses or fails."""
+
+    cluster: Cluster
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"release {self.name} in namespace {self.namespace}"
+
+    @cached_property
+    def is_site(self) -> bool:
+        """Whether it is a release of the site's chart. **Raises** UsageError if it does not exist."""
+        objects = self._list("pods", self.cluster.core.list_namespaced_pod)
+        if not objects:  # a quota may keep all pods out
+            with suppress(UsageError):  # a site's stewards may list only pods
+                objects = self._list_workloads()
+        if not objects:
+            raise UsageError(f"There is no {self}; see: helm list --all-namespaces")
+        return bool(objects[0].metadata.labels.get(_CHART) == _SITE_CHART)
+
+    def list_workloads(self) -> list[Workload]:
+        """Return the StatefulSets and Deployments."""
+        return [
+            Workload(
+                each.metadata.name,
+                each.metadata.labels[COMPONENT],
+                each.spec.replicas,
+                each.status.ready_replicas or 0,
+                {item.name: item.value for item in each.spec.template.spec.containers[0].env or () if item.value},
+            )
+            for each in self._list_workloads()
+        ]
+
+    def list_pods(self) -> list[Pod]:
+        """Return the pods, also those of Jobs and tests."""
+        return [_read_pod(pod) for pod in self._list("pods", self.cluster.core.list_namespaced_pod)]
+
+    def find_refusal(self, workload: Workload) -> str | None:
+        """Return why Kubernetes last refused to create a pod of this workload, such as for a quota."""
+        with in_our_words(f"list the events of {self.namespace}", RELEASE_RIGHTS):
+            events = self.cluster.core.list_namespaced_event(
+                self.namespace, field_selector="reason=FailedCreate", _request_timeout=TIMEOUT_S
+            ).items
+        # A Deployment's events are those of its ReplicaSets, whose names have one more part.
+        own = [
+            event
+            for event in events
+            if workload.name in (event.involved_object.name, event.involved_object.name.rpartition("-")[0])
+        ]
+        newest = max(own, key=lambda event: event.last_timestamp or event.metadata.creation_timestamp, default=None)
+        return None if newest is None else " ".join(newest.message.split())
+
+    @cached_property
+    def ledgers(self) -> Workload:
+        """The Deployment of the ledgers. **Raises** UsageError if there is none."""
+        for workload in self.list_workloads():
+            if workload.role == "ledger":
+                return workload
+        raise UsageError(f"The {self} has no ledgers; give the address of another party's ledger as HOST:PORT.")
+
+    def get_host(self, workload: Workload) -> str:
+        """Return the name of a workload's Service, which is also the name in its certificate."""
+        return f"{workload.name}.{self.namespace}.svc"
+
+    def forward_ledgers(self) -> PodForward:
+        """Return a context manager that forwards a local port to any ready ledger."""
+        return PodForward(self.cluster, self.namespace, self.name, self.ledgers.role, LEDGER_PORT)
+
+    def run(self, pod: Pod, command: Sequence[str], timeout_s: float) -> Output:
+        """Run a command in a pod's main container, as ``kubectl exec`` does. Thread-safe."""
+        with in_our_words(f"run a command in the pod {pod.name}", RELEASE_RIGHTS):
+            session = stream(
+                self.cluster.copy_core().connect_get_namespaced_pod_exec,
+                pod.name,
+                self.namespace,
+                container=pod.role,
+                command=list(command),
+                stdout=True,
+                stderr=True,
+                _preload_content=False,
+            )
+            try:
+                session.run_forever(timeout_s)
+                if session.is_open():
+                    raise TransientError(f"The pod {pod.name} has not answered in {timeout_s:.0f} s.", RETRY_S)
+                return Output(session.read_stdout(0), session.read_stderr(0), session.returncode)
+            except (TypeError, KeyError, ValueError) as error:  # the library's errors if the status has no exit code
+                raise TransientError(f"The command has not run in the pod {pod.name}; try again.", RETRY_S) from error
+            finally:
+                session.close()
+
+    def _list_workloads(self) -> list[Any]:
+        apps = self.cluster.apps
+        sets = self._list("StatefulSets", apps.list_namespaced_stateful_set)
+        return sets + self._list("Deployments", apps.list_namespaced_deployment)
+
+    def _list(self, kind: str, request: Any) -> list[Any]:
+        with in_our_words(f"list the {kind} of {self.namespace}", RELEASE_RIGHTS):
+            found = request(self.namespace, label_selector=f"{INSTANCE}={self.name}", _request_timeout=TIMEOUT_S)
+        return [each for each in found.items if each.metadata.labels.get(_CHART) in ("flobc", _SITE_CHART)]
+
+
+def _read_pod(pod: Any) -> Pod:
+    created = pod.metadata.creation_timestamp
+    containers = pod.status.container_statuses or ()
+    return Pod(
+        pod.metadata.name,
+        pod.metadata.labels.get(COMPONENT, ""),
+        any(container.state.running is not None for container in containers),
+        is_ready(pod),
+        describe_problem(pod, time.time() - created.timestamp()),
+    )

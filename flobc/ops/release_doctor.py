@@ -1,0 +1,128 @@
+"""Diagnoses a chain's Helm release for ``flobc doctor --release``.
+
+The servers are checked from a ledger's pod, which has their addresses and credentials, and which the NetworkPolicies
+let through. So the result is the same for bundled and external servers.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
+from flobc.errors import FlobcError
+from flobc.ops.doctor import CheckResult, describe_backdoor, describe_health_issue
+from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME
+from flobc.text.formatting import show_count
+
+_SERVERS_S = 180.0
+"""Time for all checks of the servers. Each that does not answer takes up to 10 s."""
+_FILE_S = 30.0
+_THREADS = 8
+"""Pods that are asked at once. Each request takes some tenths of a second, mostly in waiting."""
+_LOCAL_CHECKS = ("python", "torch")
+"""A ledger's image has no torch, and needs none."""
+
+
+def examine_release(release: Release, rounds: int | None = None) -> Iterator[CheckResult]:
+    """Yield the findings about a release's pods, servers and nodes. **Raises** FlobcError if it cannot be listed.
+
+    ``rounds`` is the height at which training ends; by default that of the release's values.
+    """
+    workloads = release.list_workloads()
+    pods = release.list_pods()
+    yield from check_pods(release, workloads, pods)
+    rounds = rounds or max((int(each.environment.get("FLOBC_ROUNDS", 0)) for each in workloads), default=0)
+    yield from check_servers(release, workloads, pods, rounds)
+    nodes = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator")]
+    with ThreadPoolExecutor(_THREADS, "flobc-doctor") as threads:
+        findings = [finding for found in threads.map(partial(_check_node, release), nodes) for finding in found]
+    yield from dict.fromkeys(findings)
+
+
+def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[Pod]) -> Iterator[CheckResult]:
+    """Yield whether each role has all its pods, and why not."""
+    for role in dict.fromkeys(each.role for each in workloads):
+        own = [each for each in workloads if each.role == role]
+        wanted = sum(each.wanted for each in own)
+        ready = sum(each.ready for each in own)
+        counts = f"{ready} of {show_count(wanted, 'pod')} ready"
+        if ready >= wanted:
+            yield CheckResult("ok", f"{role} pods", counts)
+            continue
+        existing = [pod for pod in pods if pod.role == role]
+        if len(existing) < wanted:
+            refusal = next(filter(None, (_find_refusal(release, each) for each in own)), "no reason is recorded")
+            missing = f"{counts}; Kubernetes has not created {wanted - len(existing)}: {refusal.rstrip('.')}."
+            yield CheckResult("problem", f"{role} pods", missing)
+        yield from (_describe_unready(release, pod) for pod in existing if not pod.is_ready)
+
+
+def check_site_pod(release: Release) -> Iterator[CheckResult]:
+    """Yield why a site's pod cannot be asked; nothing if it is ready. A steward has the right to find this out."""
+    pods = [pod for pod in release.list_pods() if pod.role == "site"]
+    if not pods:
+        yield from check_pods(release, release.list_workloads(), pods)
+    yield from (_describe_unready(release, pod) for pod in pods if not pod.is_ready)
+
+
+def _describe_unready(release: Release, pod: Pod) -> CheckResult:
+    reason = pod.problem or f"the pod {pod.name} is not ready: it starts, stops, or waits for another service"
+    logs = f"kubectl -n {release.namespace} logs {pod.name} --all-containers --tail 20"
+    return CheckResult("problem", f"{pod.role} pods", f"{reason}.", logs)
+
+
+def _find_refusal(release: Release, workload: Workload) -> str | None:
+    try:
+        return release.find_refusal(workload) if workload.ready < workload.wanted else None
+    except FlobcError as error:
+        return str(error)
+
+
+def check_servers(
+    release: Release, workloads: Sequence[Workload], pods: Sequence[Pod], rounds: int
+) -> Iterator[CheckResult]:
+    """Yield what ``flobc doctor`` finds in a ledger's pod about Kafka, Redis and the chain."""
+    ledgers = next((each for each in workloads if each.role == "ledger"), None)
+    running = [pod for pod in pods if pod.role == "ledger" and pod.is_running]
+    if ledgers is None or not running:
+        yield CheckResult("warning", "servers and chain", "not checked, because no ledger runs in this release.")
+        return
+    pod = max(running, key=lambda pod: pod.is_ready)
+    given = ledgers.environment
+    command = [
+        *("env", f"FLOBC_GRPC_SERVER_NAME={release.get_host(ledgers)}", "flobc", "doctor", "--json"),
+        *("--kafka", given["FLOBC_KAFKA"], "--redis", given["FLOBC_REDIS"], "--genesis", given["FLOBC_GENESIS"]),
+        *("--ledger", f"localhost:{LEDGER_PORT}", *(("--rounds", str(rounds)) if rounds else ())),
+    ]
+    try:
+        output = release.run(pod, command, _SERVERS_S)
+    except FlobcError as error:
+        yield CheckResult("problem", "servers and chain", f"not checked: {error}")
+        return
+    try:
+        findings = [
+            CheckResult(each["level"], each["check"], each["message"], each["fix"])
+            for each in json.loads(output.stdout)["findings"]
+        ]
+    except (ValueError, KeyError, TypeError):
+        reason = (output.stderr.splitlines() or ["it printed nothing."])[-1]
+        yield CheckResult("problem", "servers and chain", f"not checked, because it failed in {pod.name}: {reason}")
+        return
+    yield from (finding for finding in findings if finding.check not in _LOCAL_CHECKS)
+
+
+def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
+    """Return what the service in a pod has reported in its data directory."""
+    try:
+        # grep puts the name of its file before each line, and says nothing about a missing file.
+        command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {FILE_NAME} {BACKDOORS_FILE_NAME}']
+        lines = release.run(pod, command, _FILE_S).stdout.splitlines()
+    except FlobcError as error:
+        return [CheckResult("warning", "reports of nodes", f"not read: {error}")]
+    return [
+        describe_health_issue(line) if file == FILE_NAME else describe_backdoor(pod.name, line)
+        for file, _, line in (line.partition(":") for line in lines)
+    ]
