@@ -98,8 +98,7 @@ def test_commands_read_the_chain(release: Release, tmp_path: Path) -> None:
     with subprocess.Popen(build_command(release, "explorer", "--port", "0"), stdout=subprocess.PIPE) as explorer:
         try:
             assert explorer.stdout is not None
-            lines = iter(explorer.stdout.readline, b"}\n")
-            address = json.loads(b"".join(lines) + b"}")["address"]
+            address = json.loads(explorer.stdout.readline())["address"]
             with urllib.request.urlopen(address) as page:
                 assert b"FLoBC" in page.read()
         finally:
