@@ -28,7 +28,7 @@ from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.messages import Record, get_record_type
+from flobc.protocol.messages import Join, Presence, Record, get_record_type, read_record
 from flobc.protocol.roles.light_client import Certificate
 
 T = TypeVar("T")
@@ -41,10 +41,10 @@ class Follower:
     vote_delay_ms: int | None = 50
     """How long a validator may hold votes to send them together; None means no limit (ROUND-5)."""
 
-    def is_waiting(self, kind: type[Record]) -> bool:
+    def is_waiting(self, kind: type[Record], trainer: bytes = b"") -> bool:
         """Return whether this node has published a record of this kind that is not in the log yet.
 
-        Publishing a second one would only make the log longer.
+        Publishing a second one would only make the log longer. Joins and Presences count for each ``trainer`` apart.
         """
         return False
 
@@ -225,9 +225,21 @@ class Appender(Protocol):
         """Append a record. The future reports the outcome."""
 
 
+_PER_TRAINER = (get_record_type(Join), get_record_type(Presence))
+"""Many trainers start or stop at once, so their records do not wait for each other."""
+
+_Subject = tuple[int, bytes]
+"""The type of a record, and its trainer if the type is in ``_PER_TRAINER``."""
+
+
 @dataclass(frozen=True)
 class _Sent:
     record: bytes
+
+
+def _get_subject(record: bytes) -> _Subject:
+    message = read_record(record) if record[0] in _PER_TRAINER else None
+    return record[0], message.trainer if isinstance(message, Join | Presence) else b""
 
 
 class LiveFollower(LogFollower):
@@ -250,7 +262,7 @@ class LiveFollower(LogFollower):
         self.on_failure: Callable[[FlobcError], None] = lambda _: None
         self._log = log
         self._scheduler = scheduler
-        self._sent: dict[int, _Sent] = {}
+        self._sent: dict[_Subject, _Sent] = {}
         self._target: int | None = None
 
     @property
@@ -262,9 +274,13 @@ class LiveFollower(LogFollower):
         """Set the log's end offset at the start of this process. ``ends`` maps each partition to its end offset."""
         self._target = ends.get(0, 0)
 
-    def is_waiting(self, kind: type[Record]) -> bool:
-        """Return whether this node published a record of this kind and has not read it back from the log yet."""
-        return get_record_type(kind) in self._sent
+    def is_waiting(self, kind: type[Record], trainer: bytes = b"") -> bool:
+        """Return whether this node published such a record and has not read it back from the log yet."""
+        return (get_record_type(kind), trainer) in self._sent
+
+    def count_waiting(self, kind: type[Record]) -> int:
+        """Return how many records of this kind this node published and has not read back from the log yet."""
+        return [code for code, _ in self._sent].count(get_record_type(kind))
 
     def publish(self, record: bytes) -> bool:
         """Send a record. This returns False, because the state changes only when the record is read back.
@@ -273,11 +289,11 @@ class LiveFollower(LogFollower):
         """
         if record in self._refused:
             return False
-        kind = record[0]
+        subject = _get_subject(record)
         sent = _Sent(record)
-        self._sent[kind] = sent
+        self._sent[subject] = sent
         answer = self._log.append(b"", record)
-        answer.add_done_callback(lambda future: self._on_answer(kind, sent, future))
+        answer.add_done_callback(lambda future: self._on_answer(subject, sent, future))
         return False
 
     def start_again(self, state: ChainState, offset: int) -> None:
@@ -290,7 +306,7 @@ class LiveFollower(LogFollower):
         for entry in entries:
             self.offset = entry.offset + 1  # set first, because a listener may store it as the offset to resume from
             waiting = len(self._sent)
-            self._sent = {kind: sent for kind, sent in self._sent.items() if sent.record != entry.value}
+            self._sent = {subject: sent for subject, sent in self._sent.items() if sent.record != entry.value}
             if self._take(entry.value).broken is not None and len(self._sent) < waiting:
                 self._refused.add(entry.value)
                 self._lose()
@@ -299,7 +315,7 @@ class LiveFollower(LogFollower):
         for listener in self.on_lost:
             listener()
 
-    def _on_answer(self, kind: int, sent: _Sent, future: Future[None]) -> None:
+    def _on_answer(self, subject: _Subject, sent: _Sent, future: Future[None]) -> None:
         """Handle the broker's answer, on the client's thread.
 
         A record whose append failed may still be in the log. Sending it again is harmless, because a copy is rejected.
@@ -309,11 +325,11 @@ class LiveFollower(LogFollower):
             failure = error
             self._scheduler.post(lambda: self.on_failure(failure))
         delay_ms = int(error.delay_s * 1000) if isinstance(error, TransientError) else RESEND_MS
-        self._scheduler.post(lambda: self._scheduler.call_later(delay_ms, lambda: self._forget(kind, sent)))
+        self._scheduler.post(lambda: self._scheduler.call_later(delay_ms, lambda: self._forget(subject, sent)))
 
-    def _forget(self, kind: int, sent: _Sent) -> None:
-        if self._sent.get(kind) is sent:
-            del self._sent[kind]
+    def _forget(self, subject: _Subject, sent: _Sent) -> None:
+        if self._sent.get(subject) is sent:
+            del self._sent[subject]
             self._lose()
 
 

@@ -136,7 +136,7 @@ class Receiver:
     """Receives payloads from the updates topic. All its methods run on the loop.
 
     - ``wants``: returns whether an update is needed now or after a restart.
-    - ``deliver``: called with the header of each update whose payload is stored.
+    - ``deliver``: called with the headers of updates whose payloads are stored, in the order of their arrival.
     - ``relay``: called with each request of a member. A Presence waits while a payload of its trainer is being stored.
     - ``on_begun``: called with each update's first record.
 
@@ -148,7 +148,7 @@ class Receiver:
         payloads: PayloadStore,
         scheduler: Scheduler,
         wants: Callable[[UpdateHeader], bool],
-        deliver: Callable[[UpdateHeader], None],
+        deliver: Callable[[list[UpdateHeader]], None],
         relay: Callable[[Request], None],
         on_begun: Callable[[bytes, Entry], None] = lambda _update, _entry: None,
     ) -> None:
@@ -166,7 +166,8 @@ class Receiver:
         self._storing: dict[bytes, list[Presence]] = {}  # by trainer: what waits for its payload
 
     def take(self, entries: list[Entry]) -> None:
-        """Process records of the topic."""
+        """Process records of the topic. The payloads that they complete are stored in one job."""
+        complete: list[Payload] = []
         for entry in entries:
             self._next[entry.partition] = entry.offset + 1
             try:
@@ -178,8 +179,10 @@ class Receiver:
                 self._storing[record.trainer].append(record)
             elif isinstance(record, Request):
                 self._relay(record)
-            elif isinstance(record, UpdateHeader | UpdateChunk):
-                self._take_part(record, entry)
+            elif isinstance(record, UpdateHeader | UpdateChunk) and (payload := self._take_part(record, entry)):
+                complete.append(payload)
+        if complete:
+            self._store(complete)
 
     def forget_unwanted(self) -> None:
         """Drop all updates that ``wants`` no longer accepts."""
@@ -219,9 +222,9 @@ class Receiver:
             variants.add(compute_update_id(header))
         return compute_update_id(header) not in variants
 
-    def _take_part(self, record: UpdateHeader | UpdateChunk, entry: Entry) -> None:
+    def _take_part(self, record: UpdateHeader | UpdateChunk, entry: Entry) -> Payload | None:
         if isinstance(record, UpdateHeader) and (not self._wants(record) or self._is_one_too_many(record)):
-            return
+            return None
         payload = self._assembler.take(record)
         if isinstance(record, UpdateHeader):
             update = compute_update_id(record)
@@ -231,23 +234,24 @@ class Receiver:
         if payload is not None:
             self._stored.add(compute_update_id(payload.header))
             self._storing.setdefault(payload.header.trainer, [])
-            self._store(compute_update_id(payload.header), payload)
+        return payload
 
-    def _store(self, update: bytes, payload: Payload) -> None:
-        def put() -> bool:
-            try:
-                self._payloads.put(update, payload)
-            except OSError as error:
-                logger.error("Cannot store an update's payload, retrying: %s", error)
-                return False
-            return True
+    def _store(self, payloads: list[Payload]) -> None:
+        def finish(kept: list[bool]) -> None:
+            pairs = list(zip(payloads, kept, strict=True))
+            self._deliver([payload.header for payload, is_kept in pairs if is_kept])
+            if left := [payload for payload, is_kept in pairs if not is_kept and self._wants(payload.header)]:
+                self._scheduler.call_later(RETRY_MS, lambda: self._store(left))
+            for payload in payloads:
+                for record in self._storing.pop(payload.header.trainer, ()):
+                    self._relay(record)
 
-        def finish(kept: bool) -> None:
-            if kept:
-                self._deliver(payload.header)
-            elif self._wants(payload.header):
-                self._scheduler.call_later(RETRY_MS, lambda: self._store(update, payload))
-            for record in self._storing.pop(payload.header.trainer, ()):
-                self._relay(record)
+        self._scheduler.submit("store", lambda: list(map(self._put, payloads)), 0, finish)
 
-        self._scheduler.submit("store", put, 0, finish)
+    def _put(self, payload: Payload) -> bool:
+        try:
+            self._payloads.put(compute_update_id(payload.header), payload)
+        except OSError as error:
+            logger.error("Cannot store an update's payload, retrying: %s", error)
+            return False
+        return True

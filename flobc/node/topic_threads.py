@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import queue
 import threading
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -20,6 +21,11 @@ MAX_WAITING_BATCHES = 8
 
 This limits a node's memory if attackers flood the topic.
 """
+PAUSE_PART_S = 0.02
+"""A pause is waited in such parts. After a large batch it ends with the first, because more records may be waiting."""
+LARGE_BATCH_RECORDS = 250
+LARGE_BATCH_BYTES = 2_000_000
+"""Half of the records that one read from Kafka returns at most, and half of the bytes for one partition."""
 
 logger = logging.getLogger(__name__)
 
@@ -28,8 +34,8 @@ class TopicReader:
     """Reads a topic on its own thread and passes batches of records to the loop.
 
     While the topic is unreachable, the reader retries. Errors that no retry can fix go to ``on_failure``. After each
-    batch, the reader waits for ``pause_s``, so that more records arrive with the next one. Fewer, larger batches need
-    less CPU time on both sides.
+    batch, the reader pauses, so that more records arrive with the next one. Fewer, larger batches need less CPU time on
+    both sides. ``get_pause_s`` is called on the reader's thread, also during the pause, which it can so shorten.
     """
 
     def __init__(
@@ -38,13 +44,13 @@ class TopicReader:
         scheduler: Scheduler,
         take: Callable[[list[Entry]], None],
         on_failure: Callable[[FlobcError], None],
-        pause_s: float = 0,
+        get_pause_s: Callable[[], float] = lambda: 0,
     ) -> None:
         self._topic = topic
         self._scheduler = scheduler
         self._take = take
         self._on_failure = on_failure
-        self._pause_s = pause_s
+        self._get_pause_s = get_pause_s
         self._on_ends: Callable[[Mapping[int, int]], None] | None = None
         self._room = threading.Semaphore(MAX_WAITING_BATCHES)
         self._stopping = threading.Event()
@@ -104,7 +110,14 @@ class TopicReader:
             if entries:
                 self._room.acquire()
                 self._scheduler.post(partial(self._give, current, entries))
-                self._stopping.wait(self._pause_s)
+                self._pause(entries)
+
+    def _pause(self, entries: list[Entry]) -> None:
+        is_large = len(entries) >= LARGE_BATCH_RECORDS or sum(len(each.value) for each in entries) >= LARGE_BATCH_BYTES
+        start_s = time.monotonic()
+        while (left_s := start_s + self._get_pause_s() - time.monotonic()) > 0:
+            if self._stopping.wait(min(left_s, PAUSE_PART_S)) or is_large:
+                return
 
     def _read(self) -> list[Entry]:
         self._reads += 1

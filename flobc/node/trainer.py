@@ -220,6 +220,8 @@ class TrainerNode:
     @property
     def has_spent_budget(self) -> bool:
         """Whether the trainer refuses its next update, because it would exceed the privacy budget (PRIV-17)."""
+        if self._learning.max_updates is None:  # a service asks for each of its trainers after every event
+            return False
         return any(isinstance(duty, Train) and self._exceeds_budget(duty) for duty in self._get_duties())
 
     def _exceeds_budget(self, duty: Train) -> bool:

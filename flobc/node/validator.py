@@ -39,6 +39,7 @@ from flobc.protocol.messages import (
     Endorsement,
     MaskingKey,
     Measurement,
+    Presence,
     ReadingKey,
     Record,
     RoundResult,
@@ -118,6 +119,11 @@ class ValidatorNode:
             self._follower.on_refused.append(lambda step: self.on_refused(step.record))
             self._follower.on_recovery.append(lambda _: self._on_recovery())
             self._follower.on_lost.append(self.wake)
+
+    @property
+    def held_updates(self) -> int:
+        """The number of complete updates that an open or future round can use."""
+        return len(self._role.headers)
 
     @property
     def _state(self) -> ChainState:
@@ -312,7 +318,7 @@ class ValidatorNode:
             if self._waits_with_votes(len(message.votes)):
                 return False
             mark("voted", self._state.core.height + 1)
-        elif follower.is_waiting(type(message)):
+        elif follower.is_waiting(type(message), message.trainer if isinstance(message, Presence) else b""):
             return False
         if isinstance(message, Seal):
             try:

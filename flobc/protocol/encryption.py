@@ -62,9 +62,12 @@ def unwrap_secret(keys: bytes, context: bytes, recipients: Sequence[bytes], read
     shared = reader.agree(update_keys.point)
     if shared is None or len(update_keys.boxes) != len(recipients):
         return None
-    box = update_keys.boxes[recipients.index(reader.public_key)]
-    secret = _mask(box, shared, update_keys.point, reader.public_key)
-    return secret if is_secret_of(keys, context, recipients, secret) else None
+    boxes = list(zip(recipients, update_keys.boxes, strict=True))
+    _, own = boxes.pop(recipients.index(reader.public_key))
+    secret = _mask(own, shared, update_keys.point, reader.public_key)
+    # If the point is right, so is the box that gave the secret. Checking it would take another key agreement.
+    others = encode(UpdateKeys(update_keys.point, tuple(box for _, box in boxes)))
+    return secret if is_secret_of(others, context, [key for key, _ in boxes], secret) else None
 
 
 def is_secret_of(keys: bytes, context: bytes, recipients: Sequence[bytes], secret: bytes) -> bool:

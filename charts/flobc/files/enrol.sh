@@ -20,6 +20,7 @@ place() { # FROM TO: whole or not at all
 }
 
 mkdir -p "$data/keys"
+set -- # the keys to create
 index=$((FLOBC_INDEX * PER_POD))
 last=$((index + PER_POD - 1))
 while [ "$index" -le "$last" ]; do
@@ -27,12 +28,13 @@ while [ "$index" -le "$last" ]; do
     if [ -e "$keys/$role-$index" ]; then
         place "$keys/$role-$index" "$own"
     elif [ ! -e "$own" ]; then
-        rm -f "$own.new"
-        python -m flobc.cli.main ops member keygen --quiet "$own.new" >/dev/null
-        mv "$own.new" "$own"
+        set -- "$@" "$own"
     fi
     index=$((index + 1))
 done
+if [ "$#" -gt 0 ]; then
+    python -m flobc.ops.k8s_jobs create-keys "$@"
+fi
 if [ -e "$invitation/invitation" ]; then
     place "$invitation/invitation" "$data/invitation"
 fi

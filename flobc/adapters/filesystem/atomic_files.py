@@ -146,6 +146,8 @@ _PIECES_PER_WRITE = 512
 """Linux and macOS accept at most 1024 pieces in one system call."""
 SLOTS = 16
 """Number of deleted files that a directory keeps, so that new files can reuse their space."""
+SMALLEST_REUSED_BYTES = 1 << 18
+"""Smaller files are not reused. Their memory costs less than the renaming, which makes ext4 write them to disk."""
 
 
 class RecycledFiles:
@@ -163,8 +165,12 @@ class RecycledFiles:
 
     def write(self, path: Path, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
         """Write ``pieces`` to ``path``, completely or not at all (see ``replace_atomically``). **Raises** OSError."""
+        pieces = list(pieces)
+        if sum(map(len, pieces)) < SMALLEST_REUSED_BYTES:
+            write_atomically(path, [b"".join(pieces)], flush=flush)
+            return
         with replace_atomically(path, flush=flush, begin=self._begin) as file:
-            os.ftruncate(file.fileno(), _write_together(file.fileno(), list(pieces)))
+            os.ftruncate(file.fileno(), _write_together(file.fileno(), pieces))
 
     def open(self, path: Path | str) -> IO[bytes] | None:
         """Open a file and lock it, so that its contents do not change until it is closed. Return None if there is none.
@@ -195,7 +201,10 @@ class RecycledFiles:
     def drop(self, path: Path) -> None:
         """Delete a file, if it exists."""
         with contextlib.suppress(FileNotFoundError):
-            os.replace(path, self._slots[next(self._turn) % SLOTS])
+            if os.lstat(path).st_size < SMALLEST_REUSED_BYTES:
+                os.unlink(path)
+            else:
+                os.replace(path, self._slots[next(self._turn) % SLOTS])
 
     def _begin(self, beside: Path) -> IO[bytes]:
         """Open a temporary file for writing. Reuse a deleted file that no process reads, or else create a new file."""

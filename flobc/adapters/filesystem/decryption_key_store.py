@@ -38,8 +38,12 @@ class FileReadingKeys:
         return self._directory / f"{self._prefix}{number}.key"
 
     def _list_numbers(self) -> list[int]:
-        names = [path.stem.removeprefix(self._prefix) for path in self._directory.glob(f"{self._prefix}*.key")]
-        return sorted(map(int, names), reverse=True)
+        try:
+            names = os.listdir(self._directory)  # this runs for each update, and ``glob`` takes ten times as long
+        except FileNotFoundError:
+            return []
+        own = [name for name in names if name.startswith(self._prefix) and name.endswith(".key")]
+        return sorted((int(name.removeprefix(self._prefix).removesuffix(".key")) for name in own), reverse=True)
 
     def create(self, number: int) -> bytes:
         """Return the public key with this number; create and store it if there is none. **Raises** OSError."""

@@ -7,6 +7,7 @@ import secrets
 import stat
 from pathlib import Path
 
+from flobc.adapters.filesystem.atomic_files import sync_directory
 from flobc.errors import DataError, UsageError
 from flobc.protocol.identity import SEED_BYTES, Identity
 
@@ -23,6 +24,39 @@ def create_key_file(path: Path) -> Identity:
     seed = secrets.token_bytes(SEED_BYTES)
     create_private_file(path, "key", encode_key(seed))
     return Identity.from_seed(seed)
+
+
+def ensure_unused_key(path: Path) -> None:
+    """Create a key file unless it exists. A new one gets a mark that says that it has signed nothing yet.
+
+    **Raises** DataError if it cannot be written.
+    """
+    if path.exists():
+        return
+    unfinished = path.with_name(f"{path.name}.new")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        unfinished.unlink(missing_ok=True)
+        key = create_key_file(unfinished).public_key
+        unfinished.replace(path)
+        _get_mark(path, key).touch(_OWNER_ONLY)
+    except OSError as error:
+        raise DataError(f"Cannot write the key file {path}: {error.strerror}; choose another place.") from error
+
+
+def claim_unused(path: Path, key: bytes) -> bool:
+    """Return whether the public ``key`` in a key file is marked as unused. If so, the mark is durably removed."""
+    try:
+        _get_mark(path, key).unlink()
+        sync_directory(path.parent)
+    except OSError:
+        return False
+    return True
+
+
+def _get_mark(path: Path, key: bytes) -> Path:
+    # It names the key, because another key may replace the file.
+    return path.with_name(f".{key.hex()[:16]}.unused")
 
 
 def encode_key(seed: bytes) -> str:

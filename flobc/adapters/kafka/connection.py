@@ -50,6 +50,7 @@ class KafkaSettings:
     - ``max_waiting_bytes``: most bytes that may wait for acknowledgement.
     - ``fetch_wait_s``: how long a broker holds a reader's request while it has no records. After a ``seek``, the reader
       first waits for this answer.
+    - ``linger_s``: how long an appended record waits for further ones, which then share a request.
     - ``proxy``: the HTTP proxy through which all connections go, if any.
     """
 
@@ -69,6 +70,7 @@ class KafkaSettings:
     tls_key_file: Path | None = None
     fetch_wait_s: float = 0.5
     proxy: HttpProxy | None = None
+    linger_s: float = 0
 
     def build_options(self) -> dict[str, Any]:
         """Return the options that every kind of client takes."""

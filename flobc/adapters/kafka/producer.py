@@ -129,7 +129,7 @@ class RecordWriter:
                 replace(self._settings, request_timeout_s=self._stretch * self._settings.request_timeout_s),
                 acks="all",
                 enable_idempotence=True,
-                linger_ms=0,
+                linger_ms=to_ms(self._settings.linger_s),
                 batch_size=_BATCH_BYTES,
                 max_request_size=2 * MAX_RECORD_BYTES,
                 max_block_ms=to_ms(self._settings.request_timeout_s),

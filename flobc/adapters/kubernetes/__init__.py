@@ -1,6 +1,16 @@
 """Scales and measures a Helm release, connects to its pods, and runs a site's studies, through the Kubernetes API."""
 
-from flobc.adapters.kubernetes.client import Cluster, PodForward, connect, require_ledgers
+from flobc.adapters.kubernetes.client import Cluster, PodForward, PodProxy, connect, list_pods, require_ledgers
 from flobc.adapters.kubernetes.scaler import HelmRelease, KubernetesScaler, PodMeter
 
-__all__ = ["Cluster", "HelmRelease", "KubernetesScaler", "PodForward", "PodMeter", "connect", "require_ledgers"]
+__all__ = [
+    "Cluster",
+    "HelmRelease",
+    "KubernetesScaler",
+    "PodForward",
+    "PodMeter",
+    "PodProxy",
+    "connect",
+    "list_pods",
+    "require_ledgers",
+]

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import select
 import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
 import urllib3
 from kubernetes import client, config
@@ -109,6 +110,7 @@ def require_ledgers(cluster: Cluster, namespace: str, release: str) -> None:
 _HOST = "127.0.0.1"
 _PIECE_BYTES = 1 << 16
 _POLL_S = 0.5
+_CONNECT = re.compile(r"CONNECT (?P<pod>[\w-]+)[\w.-]*:(?P<port>\d{1,5}) HTTP/1\.[01]\r\n", re.ASCII)
 
 
 class PodForward:
@@ -137,9 +139,9 @@ class PodForward:
         """The local address for clients."""
         return f"{_HOST}:{self._listener.getsockname()[1]}"
 
-    def __enter__(self) -> PodForward:
+    def __enter__(self) -> Self:
         if self._index is None:
-            self._find_pod()  # fail early when the release has no such pod
+            self._list_ready()  # fail early when the release has no such pod
         self._thread.start()
         return self
 
@@ -159,14 +161,12 @@ class PodForward:
     def _carry(self, near: socket.socket) -> None:
         """Copy bytes in both directions until one side closes. Without a ready pod, close the client's connection."""
         with near, contextlib.suppress(FlobcError, OSError):
+            pod = self._select_pod(near)
             # portforward() patches its API client for the websocket, so it needs one of its own
             core = client.CoreV1Api(client.ApiClient(self._cluster.core.api_client.configuration))
             with in_our_words(f"reach a {self._role}"):
                 forward = portforward(
-                    core.connect_get_namespaced_pod_portforward,
-                    self._find_pod(),
-                    self._namespace,
-                    ports=str(self._port),
+                    core.connect_get_namespaced_pod_portforward, pod, self._namespace, ports=str(self._port)
                 )
             far = forward.socket(self._port)
             try:
@@ -175,21 +175,47 @@ class PodForward:
                 far.close()
                 forward.close()
 
-    def _find_pod(self) -> str:
-        rights = SITE_RIGHTS if self._role == "site" else LOAD_RIGHTS
-        with in_our_words(f"list the pods of {self._namespace}", rights):
-            pods = self._cluster.core.list_namespaced_pod(
-                self._namespace,
-                label_selector=f"{INSTANCE}={self._release},{COMPONENT}={self._role}",
-                _request_timeout=TIMEOUT_S,
-            ).items
+    def _select_pod(self, near: socket.socket) -> str:
+        return self._list_ready()[0]
+
+    def _list_ready(self) -> list[str]:
+        pods = list_pods(self._cluster, self._namespace, self._release, self._role)
         if self._index is not None:  # the first ordinal need not be 0
             pods.sort(key=lambda pod: (len(pod.metadata.name), pod.metadata.name))
             pods = pods[self._index : self._index + 1]
         ready = [pod.metadata.name for pod in pods if _is_ready(pod)]
         if not ready:
             raise TransientError(f"No {self._role} of release {self._release} is ready; check its pods.", _POLL_S)
-        return str(ready[0])
+        return ready
+
+
+class PodProxy(PodForward):
+    """An HTTP proxy (CONNECT) to one port of a role's pods. The first label of the requested host names the pod.
+
+    Kafka's clients need it: brokers send them to names that only the cluster can resolve.
+    """
+
+    def _select_pod(self, near: socket.socket) -> str:
+        near.settimeout(TIMEOUT_S)
+        request = b""
+        while not request.endswith(b"\r\n\r\n") and (piece := near.recv(_PIECE_BYTES - len(request))):
+            request += piece
+        near.settimeout(None)
+        match = _CONNECT.match(request.decode(errors="replace"))
+        if match is None or int(match["port"]) != self._port or match["pod"] not in self._list_ready():
+            near.sendall(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
+            raise TransientError(f"The request names no ready {self._role} of release {self._release}.", _POLL_S)
+        near.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+        return match["pod"]
+
+
+def list_pods(cluster: Cluster, namespace: str, release: str, role: str) -> list[Any]:
+    """Return the pods of a role in a release. **Raises** UsageError, TransientError."""
+    with in_our_words(f"list the pods of {namespace}", SITE_RIGHTS if role == "site" else LOAD_RIGHTS):
+        selector = f"{INSTANCE}={release},{COMPONENT}={role}"
+        return list(
+            cluster.core.list_namespaced_pod(namespace, label_selector=selector, _request_timeout=TIMEOUT_S).items
+        )
 
 
 def _is_ready(pod: Any) -> bool:

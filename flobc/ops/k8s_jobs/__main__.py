@@ -23,6 +23,7 @@ from flobc.errors import FlobcError, TransientError
 JOBS = {
     "publish-genesis": "genesis:publish_genesis",
     "build-first-model": "genesis:build_first_model",
+    "create-keys": "keys:create_keys",
     "approve-values": "reconfiguration:approve_values",
     "await-values": "reconfiguration:await_values",
     "set-scale": "api_client:set_scale",

@@ -106,6 +106,14 @@ class DecisionLog:
         """Return the trainers whose updates the blocks from ``first`` to ``last`` decide."""
         return frozenset().union(*(self._trainers.get(height, frozenset()) for height in range(first, last + 1)))
 
+    def count_joining_blocks(self, first: int, ready: int, trainers: int) -> int | None:
+        """Return how many blocks after ``ready`` so many trainers had taken part, counted from block ``first`` on.
+
+        Return None if they have not yet.
+        """
+        heights = range(ready + 1, self.height + 1)
+        return next((last - ready for last in heights if len(self.list_trainers(first, last)) >= trainers), None)
+
     def count_accepted(self, first: int, last: int) -> int:
         """Return the number of updates that the blocks from ``first`` to ``last`` accept."""
         return sum(len(self._accepted.get(height, ())) for height in range(first, last + 1))

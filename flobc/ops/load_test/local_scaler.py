@@ -12,17 +12,20 @@ from pathlib import Path
 
 import psutil
 
+from flobc.adapters.filesystem.key_files import ensure_unused_key
 from flobc.adapters.grpc import is_serving
+from flobc.adapters.prometheus.scraping import read_metric
 from flobc.chain.local_system_directory import SystemPlan, get_process, get_server, list_processes, load_plan, save_plan
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.errors import FlobcError, UsageError
+from flobc.errors import FlobcError, TransientError, UsageError
 from flobc.ops.local.launcher import stop_processes
 from flobc.ops.local.reconfiguration import set_validators
-from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, start_node
+from flobc.ops.local.system import INVITATION, Say, save_names, start_node
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
 from flobc.protocol.genesis import MAX_VALIDATORS
+from flobc.runtime.run_file import find_run_file
 from flobc.text.formatting import show_count
 
 READY_S = 300.0
@@ -66,7 +69,7 @@ class LocalScaler:
             set_validators(self._root, replicas, self._timeout_s, self._say)
 
     def is_ready(self, role: ScaledRole) -> bool:
-        """Return whether all trainers run, or all validators serve. **Raises** FlobcError when a trainer has ended."""
+        """Return whether all nodes of a role work. **Raises** FlobcError when a trainer has ended."""
         plan = load_plan(self._root)
         if role == "validator":
             running = [
@@ -82,20 +85,25 @@ class LocalScaler:
                     f"{process.name} ended right after its start; its log {process.log} ends with: "
                     f"{process.read_last_lines()}"
                 )
-        return True
+        return all(_is_training(self._root, index) for index in _list_trainers(plan))
 
     def _validate_trainers(self, plan: SystemPlan, replicas: int) -> None:
         members = len(self._genesis.trainers)
         if replicas < 0:
             raise UsageError(f"The number of trainers cannot be {replicas}; give 0 or more.")
         together = plan.trainers_per_process
-        if together > 1 and (replicas > members or (replicas % together and replicas != members)):
+        if replicas % together and replicas != members:
             raise UsageError(
                 f"Each trainer process in {self._root} runs {together} trainers, so {replicas} are not possible; "
                 f"give a multiple of {together}, or all {members}, or start a system without --trainers-per-process."
             )
         if replicas <= members:
             return
+        if members % together:
+            raise UsageError(
+                f"Each trainer process in {self._root} runs {together} trainers, and the last one is not full, so no "
+                f"trainer can be added to the {members} of its genesis; start a system with a multiple of {together}."
+            )
         admission = load_genesis(self._root).params.admission
         if get_server(self._root, "kafka").pid is not None:  # a plan may have changed it
             with closing(open_chain(self._root)) as reader:
@@ -127,9 +135,9 @@ class LocalScaler:
         save_plan(self._root, plan if replicas < plan.trainers else scaled)
         self._stop("trainer", [index for index in _list_trainers(plan) if index not in wanted])
         save_plan(self._root, scaled)
+        for index in range(len(self._genesis.trainers), replicas):
+            ensure_unused_key(self._root / "nodes" / f"trainer-{index}" / "key")
         for index in sorted(wanted):
-            if scaled.trainers_per_process == 1:
-                ensure_key(self._root, "trainer", index)
             self._start(scaled, "trainer", index)
         save_names(self._root, scaled)
 
@@ -149,6 +157,23 @@ class LocalScaler:
 def _list_trainers(plan: SystemPlan) -> list[int]:
     """Return the index of each trainer process in a system's plan."""
     return [index for role, index in plan.list_nodes() if role == "trainer"]
+
+
+def find_metrics(root: Path, role: str, index: int) -> str | None:
+    """Return the address at which a process serves its metrics, or None if it serves none yet."""
+    file = find_run_file(get_process(root, role, index).pid_file.parent)
+    return None if file is None else file.metrics
+
+
+def _is_training(root: Path, index: int) -> bool:
+    """Return whether a trainer process is ready, as its pod's probe would. Without metrics, it only has to run."""
+    address = find_metrics(root, "trainer", index)
+    if address is None:
+        return os.environ.get("FLOBC_METRICS") == ""
+    try:
+        return read_metric(address, "flobc_ready") == 1
+    except TransientError:
+        return False
 
 
 _NOT_BUSY = ("idle", "iowait", "guest", "guest_nice")

@@ -37,7 +37,7 @@ from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.params import ChainParams
-from flobc.runtime.settings import find_kafka, find_tls
+from flobc.runtime.settings import find_tls
 from flobc.text.formatting import show_count
 
 MEASUREMENTS = "measurements.jsonl"
@@ -63,6 +63,7 @@ class Measurement:
     - ``passes``: number of passes of joint scoring in the measured blocks.
     - ``blocks``: which blocks of which chain were measured, and with how many members, read from the chain.
     - ``min_interval_s``: the shortest round that the trainers allow, or None if unknown.
+    - ``joining_blocks``: how many blocks after they were ready all trainers had taken part; None if none was added.
     """
 
     trainers: int
@@ -82,6 +83,7 @@ class Measurement:
     passes: int = 0
     blocks: str = ""
     min_interval_s: float | None = None
+    joining_blocks: int | None = None
 
     @property
     def step(self) -> LoadStep:
@@ -174,7 +176,7 @@ def open_bench(site: LoadTarget, plan: LoadPlan, say: Say) -> Iterator[StepRunne
         watch = stack.enter_context(BlockArrivals(LedgerReader(site.ledgers, tls, genesis)))
         delivery = None
         if site.kafka is not None:
-            topic = KafkaTopic(find_kafka(site.kafka, "load"), get_topic_names(genesis)[1])
+            topic = KafkaTopic(site.kafka, get_topic_names(genesis)[1])
             delivery = stack.enter_context(DeliveryCheck(topic, lambda: watch.height, from_start=site.is_new))
         announce = stack.enter_context(announcing(site.open_metrics, say))
         yield StepRunner(site, plan, say, announce, ledger, genesis, watch, delivery)
@@ -212,8 +214,7 @@ class StepRunner:
         """
         counts: dict[ScaledRole, int] = {"trainer": step.trainers, "validator": step.validators}
         self._announce(step, "scale")
-        scale(self._site.scaler, counts, self._plan.ready_timeout_s)
-        self._catch_up(step)
+        joining_blocks = self._scale(step, counts)
         with ExitStack() as stack:
             nodes = {role: stack.enter_context(self._site.open_metrics(role, count)) for role, count in counts.items()}
             self._announce(step, "warm-up")
@@ -235,7 +236,17 @@ class StepRunner:
             self._watch.wait_for_silence(self._plan.drain.quiet_s, self._plan.drain.timeout_s)
             self._announce(step, "check")
         known: dict[str, float] = {role: share for role, share in shares.items() if share is not None}
-        return self._summarise(step, repeat, blocks, (before, after), known, min_interval_s, self._check())
+        measured = self._summarise(step, repeat, blocks, (before, after), known, min_interval_s, self._check())
+        return dataclasses.replace(measured, joining_blocks=joining_blocks)
+
+    def _scale(self, step: LoadStep, counts: Mapping[ScaledRole, int]) -> int | None:
+        """Set the numbers of nodes, wait until all trainers take part, and return ``Measurement.joining_blocks``."""
+        adds_trainers = self._site.scaler.get_replicas("trainer") < step.trainers
+        first = self._watch.height + 1
+        scale(self._site.scaler, counts, self._plan.ready_timeout_s)
+        ready = self._watch.height
+        self._catch_up(step)
+        return self._book.count_joining_blocks(first, ready, step.trainers) if adds_trainers else None
 
     def _catch_up(self, step: LoadStep) -> None:
         """Wait until the newest blocks contain updates of all trainers."""
@@ -298,7 +309,7 @@ class StepRunner:
     def _check_updates(self) -> str:
         delivery = self._delivery_check
         if delivery is None:
-            return "none decided twice; lost updates not checked, because Kafka is not reachable from here"
+            return "none decided twice; lost updates not checked, because the address of Kafka is unknown (--kafka)"
         delivery.catch_up(DELIVERY_CHECK_S)
         self._read_blocks(self._watch.height)
         statuses = delivery.count_statuses(self._book)

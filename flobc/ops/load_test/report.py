@@ -34,6 +34,7 @@ class StepResult:
     - ``computing_s``, ``waiting_s``: the two parts of a mean round for the busiest node of each role, where known.
     - ``passes``: mean number of passes of joint scoring in a round.
     - ``limit``: what limits the speed.
+    - ``joining_blocks``: the highest value of all repeats in which trainers were added, or None.
     """
 
     step: LoadStep
@@ -53,6 +54,7 @@ class StepResult:
     waiting_s: dict[str, float]
     passes: float
     limit: Limit
+    joining_blocks: int | None = None
 
 
 @dataclass(frozen=True)
@@ -170,6 +172,7 @@ def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement],
         waiting_s={role: round_s - seconds for role, seconds in computing_s.items()},
         passes=compute_passes(repeats),
         limit=find_limit(repeats, plan.max_machine_share),
+        joining_blocks=max((each.joining_blocks for each in repeats if each.joining_blocks is not None), default=None),
     )
 
 
@@ -208,7 +211,7 @@ ROUNDS = "rounds"
 _TITLES = (
     *("ratio", "trainers", "validators", "repeats", "rounds", "updates_per_s", "updates_per_s_low"),
     *("updates_per_s_high", "accepted_share", "round_p50_s", "round_p95_s", "round_p99_s", "efficiency"),
-    *("machine_share", "others_share", "marked", "passes", "limit"),
+    *("machine_share", "others_share", "marked", "passes", "limit", "joining_blocks"),
     *("computing_s_trainer", "waiting_s_trainer", "computing_s_validator", "waiting_s_validator"),
 )
 
@@ -327,6 +330,7 @@ def build_markdown(plan: LoadPlan, target: str, figures: LoadResults, measuremen
         describe_quiet(figures) if figures.points else "",
         "",
         *_build_deadlines(measurements),
+        *_build_joining(figures),
         *_build_table(figures),
         "",
         f"{INTERVALS} Each repeat gives one value. Percentiles cover the "
@@ -362,6 +366,15 @@ def _build_deadlines(measurements: Sequence[Measurement]) -> list[str]:
         f"**{rounds} waited for the deadline** (at {', '.join(names)}), so the round timeout affects the figures.",
         "",
     ]
+
+
+def _build_joining(figures: LoadResults) -> list[str]:
+    parts = [
+        f"{show_count(point.joining_blocks, 'block')} at {point.step.name}"
+        for point in figures.points
+        if point.joining_blocks is not None
+    ]
+    return [f"Once added trainers were ready, all took part within {', '.join(parts)}.", ""] if parts else []
 
 
 def _build_table(figures: LoadResults) -> list[str]:

@@ -13,18 +13,22 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter
-from flobc.chain.local_system_directory import get_process, is_system_directory, load_plan
+from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter, PodProxy, list_pods
+from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.errors import FlobcError
-from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter
+from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter, find_metrics
 from flobc.ops.load_test.node_metrics import OpenMetrics
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
+from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, UsageMeter
 from flobc.preparation.resolve import resolve
-from flobc.runtime.run_file import find_run_file
+from flobc.runtime.settings import find_kafka
 from flobc.text.formatting import show_count
+
+CLIENT_ID = "load"
 
 
 @dataclass(frozen=True)
@@ -38,7 +42,7 @@ class LoadTarget:
     meter: UsageMeter
     open_metrics: OpenMetrics
     ledgers: tuple[str, ...]
-    kafka: str | None
+    kafka: KafkaSettings | None
     is_new: bool
 
 
@@ -146,19 +150,20 @@ def build_local_site(root: Path, say: Say, timeout_s: float, *, is_new: bool) ->
     """Return the site for a local system."""
     plan = load_plan(root)
     scaler = LocalScaler(root, say, timeout_s)
-    return LoadTarget(scaler, ProcessMeter(root), partial(open_local_metrics, root), plan.ledgers, plan.kafka, is_new)
+    kafka = find_kafka(plan.kafka, CLIENT_ID)
+    return LoadTarget(scaler, ProcessMeter(root), partial(open_local_metrics, root), plan.ledgers, kafka, is_new)
 
 
 @contextmanager
 def open_local_metrics(root: Path, role: ScaledRole, count: int) -> Iterator[list[str]]:
     """``OpenMetrics`` for the system in ``root``."""
     nodes = [node for node in load_plan(root).list_nodes() if node[0] == role][:count]
-    files = [find_run_file(get_process(root, *node).pid_file.parent) for node in nodes]
-    addresses = [file.metrics for file in files if file is not None]
+    addresses = [address for node in nodes if (address := find_metrics(root, *node)) is not None]
     yield addresses if len(addresses) == len(nodes) else []
 
 
 LEDGER_PORT = 7000
+KAFKA_PORT = 9092
 METRICS_PORT = 9100
 """The ports in the chart."""
 
@@ -193,16 +198,31 @@ class Release(_ExistingSystem):
 
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
-        """Connect to a ledger of the release, and restore the numbers of nodes afterwards."""
+        """Connect to a ledger and the Kafka of the release, and restore the numbers of nodes afterwards."""
         with ExitStack() as closing:
             ledger = self._ledger
             if ledger is None:
                 forward = PodForward(self._cluster, self._namespace, self._release, "ledger", LEDGER_PORT)
                 ledger = closing.enter_context(forward).address
+            kafka = closing.enter_context(self.open_kafka())
             closing.enter_context(restoring(self._scaler, self._say, self._plan.ready_timeout_s))
             meter = PodMeter(self._cluster, self._namespace, self._release)
             ledgers = tuple(ledger.split(","))
-            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, self._kafka, is_new=False)
+            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, kafka, is_new=False)
+
+    @contextmanager
+    def open_kafka(self) -> Iterator[KafkaSettings | None]:
+        """Yield how to reach Kafka: at the given address, or else the release's own through the Kubernetes API."""
+        brokers = (self._cluster, self._namespace, self._release, "kafka")
+        if self._kafka is not None:
+            yield find_kafka(self._kafka, CLIENT_ID)
+        elif pods := list_pods(*brokers):
+            with PodProxy(*brokers, KAFKA_PORT) as proxy:
+                address = ",".join(f"{pod.metadata.name}:{KAFKA_PORT}" for pod in pods)
+                yield KafkaSettings(address, CLIENT_ID, proxy=HttpProxy(proxy.address))
+        else:
+            self._say("The release has no Kafka of its own, so lost updates are not checked; give --kafka ADDRESS.")
+            yield None
 
     @contextmanager
     def open_metrics(self, role: ScaledRole, count: int) -> Iterator[list[str]]:

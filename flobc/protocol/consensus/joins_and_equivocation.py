@@ -60,6 +60,12 @@ def _get_trainer_limit(state: ChainState) -> int:
     return min(limit, plan.configuration.params.admission.max_trainers - len(plan.admitted) + len(plan.removed))
 
 
+def count_free_places(state: ChainState) -> int:
+    """Return how many more trainers may join in the open round (CHAIN-9)."""
+    in_block = state.params.admission.max_joins_per_block - state.core.joins
+    return max(0, min(in_block, _get_trainer_limit(state) - len(state.core.trainers)))
+
+
 def apply_join(state: ChainState, join: Join) -> ChainState:
     """Admit a trainer (CHAIN-9). Under ``flobc_plus``, the trust of all other trainers stays the same (TRUST).
 
@@ -72,11 +78,10 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
         raise RemoteProtocolError("CHAIN-9", "a key that is not a member yet", join.trainer.hex()[:12])
     if join.trainer in core.removed:
         raise RemoteProtocolError("CHAIN-9", "a trainer that no plan has removed", join.trainer.hex()[:12])
-    limit = _get_trainer_limit(state)
-    if len(core.trainers) >= limit or core.joins >= admission.max_joins_per_block:
+    if not count_free_places(state):
         raise RemoteProtocolError(
             "CHAIN-9",
-            f"below {limit} trainers and {admission.max_joins_per_block} joins in this block",
+            f"below {_get_trainer_limit(state)} trainers and {admission.max_joins_per_block} joins in this block",
             f"{len(core.trainers)} trainers and {core.joins} joins",
         )
     if admission.mode == "allowlist":

@@ -75,6 +75,8 @@ MAX_HEIGHTS_AHEAD = 16
 
 The trainer can have read more of the log than the validator.
 """
+MAX_PRESENCES = 100
+"""So many Presences are published at once. A few pods of trainers then return together, and votes hardly wait."""
 
 
 @dataclass(frozen=True)
@@ -382,13 +384,13 @@ def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = 
     duties: list[Duty] = [] if batch is None else [Publish(batch)]
     if role.reading_key is not None:
         duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
-    presence = next((item for item in role.presences.values() if _is_presence_due(role, state, item)), None)
-    if presence is not None:
-        duties.append(Publish(presence))
+    due = (item for item in role.presences.values() if _is_presence_due(role, state, item))
+    presences = [Publish(item) for item in islice(due, MAX_PRESENCES)]
+    duties += presences
     if state.closed is None:
         duties += _get_timer_duties(role, state)
         # Answers that have arrived enter the log before the grace period ends.
-        if state.scoring is None and presence is None and state.overdue:
+        if state.scoring is None and not presences and state.overdue:
             duties += _get_grace_duties(role, state)
     return duties
 

@@ -60,7 +60,7 @@ from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.task_api.capabilities import ProcessTask, has_capability
 from flobc.task_api.task import Task, Vector
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
-from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, open_storage, recall_headers
+from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, list_used, open_storage, recall_headers
 
 THREAD_STOP_S = 1.0
 """How long a stopping trainer waits for its sender and its follower."""
@@ -71,7 +71,10 @@ LEAVE_S = 2.0
 RETRY_MS = 2_000
 TOPIC_WATCH_MS = 10_000
 REJOIN_MS = 5_000
-"""Delay before a request to join is sent again. Requests can get lost, because a validator relays one at a time."""
+"""A request to join is sent again with each block, and without one after this time. Validators keep none on disk."""
+SPOOL_S = 0.004
+"""About the time to store a small update durably. The trainers of a process store theirs one after the other."""
+LONGEST_LINGER_S = 0.1
 
 SHORTEST_REPEAT_S = 30.0
 """Updates are sent again if no new block has arrived for at least this long. Sending one update may take long."""
@@ -101,14 +104,14 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         updater = ModelUpdater(genesis, ledger, SavedModelFiles(settings.data / "model"))
         closing.callback(updater.save)
         models = follow_models(updater, follower, loop)
-        kafka = settings.build_kafka(f"trainer-{settings.index}")
+        kafka = replace(settings.build_kafka(f"trainer-{settings.index}"), linger_s=compute_linger_s(len(indices)))
         updates = open_updates(kafka, genesis, loop, keep_updates=settings.keep_updates)
         if updates is None:
             return
         closing.callback(updates.close, WRITER_STOP_S)
         who = zip(identities, indices, strict=True)
         keeps = [open_storage(settings, follower.state.chain, identity, index) for identity, index in who]
-        if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
+        if not recall_headers(list_used(settings, keeps), follower.state.chain, updates, loop):
             return
         engine = build_engine(task, genesis, models)
         host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
@@ -137,6 +140,11 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             host.stop()
             ledger.close()  # otherwise the follower would wait for the next block
             follower.stop(THREAD_STOP_S)
+
+
+def compute_linger_s(trainers: int) -> float:
+    """Return how long an update waits for those of the other trainers of its process, to share a request to Kafka."""
+    return min(SPOOL_S * (trainers - 1), LONGEST_LINGER_S)
 
 
 def watch_task(task: Task, health_issues: HealthIssues, loop: EventLoop) -> None:
@@ -302,11 +310,9 @@ class TrainerHost:
             logger.info("telling the validators its status: %s", request.status.name.lower())
             self._last_presence = Upload(request.trainer, [record])
             self._presence_sender.send(self._last_presence, lambda _: None)  # the next block shows if it was lost
-        for service in self._services:
-            if isinstance(request, Join) and service.key == request.trainer:
-                service.ask_to_join(record, request)
-            elif isinstance(request, MaskingKey) and service.key == request.member:
-                service.announce_key(record, request)
+        elif isinstance(request, Join | MaskingKey):
+            service = next(each for each in self._services if each.key == request.sender)
+            service.send_request(record, request, self.follower.state.height)
 
     def _enter_round(self, height: int) -> bool:
         """Return whether the trainers may work on this base now. A new base must wait for the next interval."""
@@ -348,7 +354,6 @@ class TrainerService:
         self._keep = keep
         self._follower = host.follower
         self._loop = host.loop
-        self._is_asking = False
         self._sending: dict[UpdateHeader, Upload] = {}
         self._training: Span = NO_SPAN
         self.key = keep.signed.trainer
@@ -449,35 +454,19 @@ class TrainerService:
             if payload is not None:
                 self._send(payload)
 
-    def ask_to_join(self, record: bytes, join: Join) -> None:
-        """Publish a request to join, and repeat it until a block admits the trainer."""
-        if self._is_asking:
-            return
-        self._is_asking = True
-
-        def ask_again() -> None:
-            self._is_asking = False
-            if self.key not in self._follower.state.core.trainers:
-                self.ask_to_join(record, join)
-
-        def finish(sent: bool) -> None:
-            if sent:
-                logger.info("asked to join")
-            self._loop.scheduler.call_later(REJOIN_MS, ask_again)
-
-        if self._participation.on_join(self._follower.state, join):
-            self._host.sender.send(Upload(self.key, [record]), finish)
-        else:
-            finish(False)
-
-    def announce_key(self, record: bytes, announced: MaskingKey) -> None:
-        """Publish a masking key, and repeat it until the next block. Validators keep it only in memory."""
-        if self._follower.state.height != announced.height:
-            return  # the trainer makes a new record if the block lacks its key
+    def send_request(self, record: bytes, request: Join | MaskingKey, height: int) -> None:
+        """Publish a request to join or a masking key, and repeat it while the newest block is at ``height``."""
+        state = self._follower.state
+        if state.height != height:
+            return  # the trainer asks again if the new block does not grant it
 
         def repeat(_: bool) -> None:
-            self._loop.scheduler.call_later(REJOIN_MS, lambda: self.announce_key(record, announced))
+            self._loop.scheduler.call_later(REJOIN_MS, lambda: self.send_request(record, request, height))
 
+        if isinstance(request, Join):
+            if not self._participation.on_join(state, request):
+                return
+            logger.info("asked to join")
         self._host.sender.send(Upload(self.key, [record]), repeat)
 
     def _send(self, payload: Payload, trace: str = "") -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
+from flobc.adapters.filesystem.key_files import claim_unused
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import (
     MAX_BLOCK_BYTES,
@@ -107,11 +108,16 @@ class SavedModelFiles:
             raise DataError(f"The file {self._header} is damaged ({error}).") from error
 
 
+def list_used(settings: TrainerSettings, keeps: Sequence[TrainerStorage]) -> list[FileLastHeader]:
+    """Return the stores of those of a process's trainers whose key may have signed an update before this start."""
+    pairs = zip(settings.list_indices(), keeps, strict=True)
+    return [keep.signed for index, keep in pairs if not claim_unused(settings.get_key_path(index), keep.signed.trainer)]
+
+
 def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topic, loop: EventLoop) -> bool:
     """Restore the last signed headers from the updates topic, for trainers whose store is empty.
 
-    A new trainer reads its partition too, because it cannot know that it never signed anything. Return False if the
-    loop stops.
+    This reads whole partitions, which takes long on a busy chain. Return False if the loop stops.
     """
     lost = {each.trainer: each for each in signed if each.load() is None}
 

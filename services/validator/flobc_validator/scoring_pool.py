@@ -64,6 +64,11 @@ BATCH_SIZE = 8
 
 Larger batches would delay votes, and other validators wait for them.
 """
+CHECKED_NUMBERS = 1 << 22
+"""Unless updates are scored alone, a job only checks them. It then takes more, up to so many numbers together.
+
+Passing a job to a worker costs as much as checking several small updates.
+"""
 CACHE_BYTES = 128 * 1024 * 1024
 RETRY_S = 1.0
 REMEMBERED_ROUNDS = 3
@@ -89,8 +94,6 @@ class ScoringProcesses:
     are killed. This is safe, because each file that they write is either complete or ignored.
     """
 
-    batch_size = BATCH_SIZE
-
     def __init__(self, settings: ValidatorSettings, genesis: Genesis, metrics: Metrics) -> None:
         self._metrics = metrics
         self._settings = settings
@@ -105,6 +108,8 @@ class ScoringProcesses:
         self._settled: deque[frozenset[bytes]] = deque(maxlen=REMEMBERED_ROUNDS)
         self._has_triggers: bool | None = None
         self.max_jobs = settings.scorers + 1
+        checked = 0 if genesis.params.scoring.mode == "alone" else CHECKED_NUMBERS // genesis.model.size
+        self.batch_size = max(BATCH_SIZE, min(checked, genesis.params.max_votes_per_batch))
         self._has_nonfinite_loss: bool | None = False
         self.on_nonfinite_loss: Callable[[str | None], None] = lambda _: None
         """Function that is called with the cause when the validator's shard no longer gives a finite loss.

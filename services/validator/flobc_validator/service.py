@@ -40,16 +40,18 @@ from flobc.node.validator_jobs import Scorer
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.blocks import Block, Header
+from flobc.protocol.consensus.joins_and_equivocation import count_free_places
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Announcement, Request, UpdateHeader, compute_update_id, encode_record
+from flobc.protocol.messages import Announcement, Join, Request, UpdateHeader, compute_update_id, encode_record
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private, is_validator_credential
 from flobc.protocol.roles.validator import is_wanted, takes_part
+from flobc.protocol.sync_schemes import get_target
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
@@ -70,8 +72,11 @@ from flobc_validator.trigger_monitor import TriggerMonitor
 STOP_S = 2.0
 FEWEST_STEPS = 4
 """A validator keeps as many steps as are no larger than a model, but at least so many."""
-_UPDATES_PAUSE_S = 0.02
-"""Pause between two reads of the updates topic. It saves a tenth of a round's CPU time."""
+SHORTEST_PAUSE_S = 0.02
+"""Shortest pause between two reads of the updates topic. With ten trainers, it saves a tenth of a round's CPU time."""
+LONGEST_PAUSE_S = 0.25
+UPDATE_S = 0.002
+"""About the time that a validator needs for the smallest update."""
 
 logger = logging.getLogger(__name__)
 
@@ -288,6 +293,15 @@ def compute_vote_delay_ms(round_timeout_ms: int) -> int:
     return min(max(50, round_timeout_ms // 100), 500)
 
 
+def compute_pause_s(missing: int) -> float:
+    """Return the pause between two reads of the updates topic while a round still waits for so many updates.
+
+    A read costs the broker and the validator as much as several small updates do. The pause is no longer than the work
+    that the missing updates will need anyway, so it shrinks towards the end of a round.
+    """
+    return min(max(SHORTEST_PAUSE_S, missing * UPDATE_S), LONGEST_PAUSE_S)
+
+
 def _nothing() -> None:
     pass
 
@@ -382,7 +396,7 @@ class ValidatorService:
         )
         self._log = TopicReader(parts.topics.log, loop.scheduler, self._follower.take, loop.fail)
         self._updates = TopicReader(
-            parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, pause_s=_UPDATES_PAUSE_S
+            parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_pause_s
         )
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
         loop.watchdog.watch("The reader of updates", self._updates.get_progress)
@@ -393,6 +407,7 @@ class ValidatorService:
         self._on_caught_up = _nothing
         self._is_caught_up = False
         self._is_looked_over = False
+        self._awaited = 0
 
     @property
     def state(self) -> ChainState:
@@ -471,7 +486,7 @@ class ValidatorService:
         if isinstance(request, Announcement):  # a trainer that has left cannot repeat it, so the node keeps it
             self._node.on_announcement(request)
             return
-        if self._key not in self._follower.state.validators or self._follower.is_waiting(type(request)):
+        if self._key not in self._follower.state.validators or not self._has_room(request):
             return
         step = take_record(self._follower.state, encode_record(request))
         if step.broken is None:
@@ -479,6 +494,17 @@ class ValidatorService:
         else:
             # Trainers repeat a request until a block shows it, so a refusal is usual.
             logger.debug("dropped a request that the chain would refuse: %s", step.broken)
+
+    def _has_room(self, request: Request) -> bool:
+        """Return whether the log can still take this request after those that are on their way to it.
+
+        Newcomers are relayed together, but only as many as the round can admit, and each of them once.
+        """
+        follower = self._follower
+        if not isinstance(request, Join):
+            return not follower.is_waiting(type(request))
+        is_free = follower.count_waiting(Join) < count_free_places(follower.state)
+        return is_free and not follower.is_waiting(Join, request.trainer)
 
     def _list_intact(self) -> list[UpdateHeader]:
         """Return the headers of stored payloads that may still be voted on or aggregated.
@@ -501,16 +527,20 @@ class ValidatorService:
 
     def _deliver_all(self, headers: list[UpdateHeader]) -> None:
         self._is_looked_over = True
-        for header in headers:
-            self._deliver(header)
+        self._deliver(headers)
 
-    def _deliver(self, header: UpdateHeader) -> None:
-        mark("received", header.base_height + 1)
-        self._loop.metrics.add("flobc_updates_received_total")
-        self._loop.metrics.add("flobc_update_received_bytes_total", header.size_bytes)
-        self._traces.on_received(compute_update_id(header), header.size_bytes)
-        self._retention.on_update(header)
-        self._node.on_payloads([header])
+    def _deliver(self, headers: list[UpdateHeader]) -> None:
+        self._loop.metrics.add("flobc_updates_received_total", len(headers))
+        self._loop.metrics.add("flobc_update_received_bytes_total", sum(header.size_bytes for header in headers))
+        for header in headers:
+            mark("received", header.base_height + 1)
+            self._traces.on_received(compute_update_id(header), header.size_bytes)
+            self._retention.on_update(header)
+        self._node.on_payloads(headers)
+
+    def _get_pause_s(self) -> float:
+        """Return the pause between two reads of the updates topic. Any thread may call this."""
+        return compute_pause_s(self._awaited - self._node.held_updates)
 
     def _on_record(self, step: Step) -> None:
         if step.committed is not None and self._best is not None:
@@ -520,6 +550,7 @@ class ValidatorService:
 
     def _on_commit(self, state: ChainState) -> None:
         self._retention.on_block(state.head.header)
+        self._awaited = get_target(state.params.sync, state.round_view) or 0
         self._follower.vote_delay_ms = compute_vote_delay_ms(state.params.sync.round_timeout_ms)
         if self._is_caught_up:
             self._retention.on_commit(state)

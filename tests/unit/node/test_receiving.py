@@ -28,7 +28,7 @@ class Scene:
             self.payloads,
             self.scheduler,
             lambda header: header.base_height in self.bases,
-            lambda header: self.delivered.append(compute_update_id(header)),
+            lambda headers: self.delivered.extend(map(compute_update_id, headers)),
             lambda join: None,
         )
         self.offset = 0

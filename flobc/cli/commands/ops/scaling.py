@@ -135,8 +135,8 @@ def load_test(
 ) -> None:
     """Measure a system with each number of trainers and validators in a plan, and write a report.
 
-    `flobc docs load-tests` describes the YAML file PLAN. For a release, --ledger is the address at which
-    this machine reaches a ledger (default: through the Kubernetes API), and --kafka is required to detect lost updates.
+    `flobc docs load-tests` describes the YAML file PLAN. A release's ledgers and Kafka are reached through the
+    Kubernetes API, unless --ledger and --kafka give their addresses. An external Kafka needs --kafka.
     """
     require_extras("operator")
     from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
