@@ -17,6 +17,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import math
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -56,10 +57,12 @@ class Account:
     used: int = 0
     configured_at: int = 0
 
-    def __add__(self, other: Account) -> Account:
-        return Account(
-            self.values + other.values, self.updates + other.updates, self.used + other.used, self.configured_at
-        )
+
+def add_accounts(accounts: Sequence[Account]) -> Account:
+    """Return the sum of one or more accounts of one configuration."""
+    values = np.sum([item.values for item in accounts], axis=0)
+    updates = sum(item.updates for item in accounts)
+    return Account(values, updates, sum(item.used for item in accounts), accounts[0].configured_at)
 
 
 @dataclass(frozen=True)
@@ -155,10 +158,12 @@ class ContributionTotals:
 
     def add(self, accounts: Iterable[tuple[bytes, Account]]) -> None:
         """Add accounts, each given with its trainer."""
+        groups: dict[tuple[bytes, int], list[Account]] = defaultdict(list)
         for trainer, account in accounts:
+            groups[trainer, account.configured_at].append(account)
+        for (trainer, configured_at), group in groups.items():
             own = self._accounts.setdefault(trainer, {})
-            before = own.get(account.configured_at)
-            own[account.configured_at] = account if before is None else before + account
+            own[configured_at] = add_accounts([own[configured_at], *group] if configured_at in own else group)
 
     def rank(self) -> tuple[Contribution, ...]:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""

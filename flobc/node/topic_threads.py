@@ -13,6 +13,7 @@ from functools import partial
 from flobc.errors import FlobcError, TransientError
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.topics import Entry, Topic
+from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader, read_record, verify_message
 
 POLL_S = 0.5
@@ -21,6 +22,14 @@ MAX_WAITING_BATCHES = 8
 
 This limits a node's memory if attackers flood the topic.
 """
+SHORTEST_PAUSE_S = 0.02
+"""Shortest pause between two reads of the updates topic. With ten trainers, it saves a tenth of a round's CPU time."""
+LONGEST_PAUSE_S = 0.25
+UPDATE_S = 0.002
+"""About the time that a validator needs for the smallest update."""
+LOG_PAUSE_S = 0.000_25
+"""For each update of the last block. A validator needs about this long for it in each phase of a round."""
+LONGEST_LOG_PAUSE_S = 0.05
 PAUSE_PART_S = 0.02
 """A pause is waited in such parts. After a large batch it ends with the first, because more records may be waiting."""
 LARGE_BATCH_RECORDS = 250
@@ -28,6 +37,20 @@ LARGE_BATCH_BYTES = 2_000_000
 """Half of the records that one read from Kafka returns at most, and half of the bytes for one partition."""
 
 logger = logging.getLogger(__name__)
+
+
+def compute_updates_pause_s(missing: int) -> float:
+    """Return the pause between two reads of the updates topic while a round still waits for so many updates.
+
+    A read costs the broker and the validator as much as several small updates do. The pause is no longer than the work
+    that the missing updates will need anyway, so it shrinks towards the end of a round.
+    """
+    return min(max(SHORTEST_PAUSE_S, missing * UPDATE_S), LONGEST_PAUSE_S)
+
+
+def compute_log_pause_s(state: ChainState) -> float:
+    """Return the pause between two reads of the log. All validators' records of one phase then need only two reads."""
+    return min(state.head.header.num_decisions * LOG_PAUSE_S, LONGEST_LOG_PAUSE_S)
 
 
 class TopicReader:

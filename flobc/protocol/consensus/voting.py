@@ -137,8 +137,8 @@ def _add_votes(state: ChainState, batch: VoteBatch) -> CoreState:
         update = pending.get(vote.update)
         if update is None or batch.validator in update.votes or not is_vote_well_formed(state, vote):
             continue
-        entry = VoteEntry(vote.score, vote.fault, vote.elapsed_ms)
-        pending[vote.update] = replace(update, votes={**update.votes, batch.validator: entry})
+        votes = {**update.votes, batch.validator: VoteEntry(vote.score, vote.fault, vote.elapsed_ms)}
+        pending[vote.update] = PendingUpdate(update.header, update.position, update.place, votes)
     return replace(state.core, pending=pending)
 
 

@@ -13,6 +13,7 @@ hands out checkpoints whose next block is certified.
 from __future__ import annotations
 
 import dataclasses
+import functools
 import hashlib
 from collections.abc import Callable
 
@@ -117,6 +118,7 @@ class LockKeeper:
         self._closed = state
         self._readys: dict[bytes, Ready] = {}
         self._newest: Callable[[], LockedRound] | None = None
+        self._encoded: tuple[bytes, Callable[[], tuple[bytes, bytes]]] | None = None
         self.progress = (0, True)
         """The ``progress`` of the newest round."""
 
@@ -138,9 +140,10 @@ class LockKeeper:
         digest = compute_header_digest(header)
         readys = tuple(ready for _, ready in sorted(self._readys.items()) if ready.header == digest)
         parent = closed.head.certified_header
-        self._newest = lambda: LockedRound(
-            closed.reconfigurations, parent, header, readys, encode(body), encode(closed.core), certificate
-        )
+        if self._encoded is None or self._encoded[0] != digest:  # a round is kept when locked, and when certified
+            self._encoded = (digest, functools.cache(lambda: (encode(body), encode(closed.core))))
+        encoded = self._encoded[1]
+        self._newest = lambda: LockedRound(closed.reconfigurations, parent, header, readys, *encoded(), certificate)
         self.progress = (header.height, bool(certificate))
 
     def build(self) -> LockedRound | None:

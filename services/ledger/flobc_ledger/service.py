@@ -24,7 +24,7 @@ from flobc.chain.model_history import ModelHistory
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import LiveFollower
-from flobc.node.topic_threads import TopicReader
+from flobc.node.topic_threads import TopicReader, compute_log_pause_s
 from flobc.ports.telemetry import NO_SPAN, Span, within
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.blocks import Header
@@ -168,7 +168,9 @@ class LedgerService:
         self._follower.on_commit.append(self._on_commit)
         self._follower.on_recovery.append(self._on_recovery)
         self._before_recovery: Header | None = None
-        self._log = TopicReader(log, loop.scheduler, self._on_log, loop.fail)
+        self._log = TopicReader(
+            log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self._follower.state)
+        )
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
         self._progress = ChainMetrics(loop.metrics, self._start.state, annotations)
         self._traces = LedgerTraces(loop.tracer)

@@ -34,7 +34,7 @@ from flobc.node.payload_transfer import Receiver
 from flobc.node.peer_fetching import get_if_intact
 from flobc.node.retention import Prunable, Retention
 from flobc.node.seeds import Durations
-from flobc.node.topic_threads import Outbox, TopicReader
+from flobc.node.topic_threads import Outbox, TopicReader, compute_log_pause_s, compute_updates_pause_s
 from flobc.node.validator import ValidatorNode
 from flobc.node.validator_jobs import Scorer
 from flobc.ports.stores import PayloadStore, SealStore
@@ -72,11 +72,6 @@ from flobc_validator.trigger_monitor import TriggerMonitor
 STOP_S = 2.0
 FEWEST_STEPS = 4
 """A validator keeps as many steps as are no larger than a model, but at least so many."""
-SHORTEST_PAUSE_S = 0.02
-"""Shortest pause between two reads of the updates topic. With ten trainers, it saves a tenth of a round's CPU time."""
-LONGEST_PAUSE_S = 0.25
-UPDATE_S = 0.002
-"""About the time that a validator needs for the smallest update."""
 
 logger = logging.getLogger(__name__)
 
@@ -293,15 +288,6 @@ def compute_vote_delay_ms(round_timeout_ms: int) -> int:
     return min(max(50, round_timeout_ms // 100), 500)
 
 
-def compute_pause_s(missing: int) -> float:
-    """Return the pause between two reads of the updates topic while a round still waits for so many updates.
-
-    A read costs the broker and the validator as much as several small updates do. The pause is no longer than the work
-    that the missing updates will need anyway, so it shrinks towards the end of a round.
-    """
-    return min(max(SHORTEST_PAUSE_S, missing * UPDATE_S), LONGEST_PAUSE_S)
-
-
 def _nothing() -> None:
     pass
 
@@ -394,7 +380,9 @@ class ValidatorService:
         self._receiver = Receiver(
             parts.payloads, loop.scheduler, self._wants, self._deliver, self._relay, self._traces.on_begun
         )
-        self._log = TopicReader(parts.topics.log, loop.scheduler, self._follower.take, loop.fail)
+        self._log = TopicReader(
+            parts.topics.log, loop.scheduler, self._follower.take, loop.fail, lambda: compute_log_pause_s(self.state)
+        )
         self._updates = TopicReader(
             parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_pause_s
         )
@@ -540,7 +528,7 @@ class ValidatorService:
 
     def _get_pause_s(self) -> float:
         """Return the pause between two reads of the updates topic. Any thread may call this."""
-        return compute_pause_s(self._awaited - self._node.held_updates)
+        return compute_updates_pause_s(self._awaited - self._node.held_updates)
 
     def _on_record(self, step: Step) -> None:
         if step.committed is not None and self._best is not None:

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from flobc.chain.invitations import build_join, create_invitation, find_join
+from flobc.node.topic_threads import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, compute_updates_pause_s
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.messages import Join, Presence, Signed, Status, encode_record, read_record, sign
-from flobc_validator.service import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, compute_pause_s
 from tests.support.dialogue import OPERATOR, build_params, identity
 from tests.support.services import ENDLESS_MS, TASK, ServiceSimulation
 from tests.support.settings import make_settings
@@ -63,7 +63,7 @@ def start_validators(simulation: ServiceSimulation) -> None:
 
 def test_75_newcomers_join_in_one_round_and_take_part_in_the_next(build: Build) -> None:
     """CHAIN-9: each asks once. The first round stays open until the founders start."""
-    simulation = build(25, 4, mode="invite")
+    simulation = build(25, 4, mode="invite", payloads="encrypted")
     simulation.pause_at(2)
     start_validators(simulation)
     start_newcomers(simulation, 75, per_process=25)
@@ -112,6 +112,6 @@ def test_a_flood_of_joins_writes_no_more_than_a_round_can_admit(build: Build, mo
 
 
 def test_the_pause_between_reads_shrinks_with_the_missing_updates() -> None:
-    pauses = [compute_pause_s(missing) for missing in (10_000, 100, 50, 10, 0, -5)]
+    pauses = [compute_updates_pause_s(missing) for missing in (10_000, 100, 50, 10, 0, -5)]
     assert LONGEST_PAUSE_S == pauses[0] > pauses[1] > pauses[2] > pauses[3]
     assert pauses[3:] == [SHORTEST_PAUSE_S] * 3
