@@ -158,7 +158,7 @@ class Receiver:
         self._deliver = deliver
         self._relay = relay
         self._on_begun = on_begun
-        self._assembler = Assembler(wants)
+        self._assembler = Assembler(lambda _: True)  # ``_take_part`` asks ``wants`` first
         self._next: dict[int, int] = {}
         self._begun: dict[bytes, tuple[UpdateHeader, int, int]] = {}
         self._stored: set[bytes] = set()

@@ -25,7 +25,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.node.batched_training import AddTraining, train_jointly
@@ -50,7 +50,7 @@ from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
-from flobc.task_api.task import Examples, Vector
+from flobc.task_api.task import Examples, TrainSettings, Vector
 from flobc.task_api.train_settings import decode_train_settings
 
 logger = logging.getLogger(__name__)
@@ -157,6 +157,11 @@ def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height
     can remove the noise.
     """
     return key.derive_secret(tagged("Noise", build_context(chain, trainer, base_height, k)))
+
+
+@lru_cache(maxsize=8)  # all trainers of a process ask for the same
+def _get_settings(training: str, base_height: int) -> TrainSettings:
+    return decode_train_settings(training).at_round(base_height)
 
 
 class TrainerNode:
@@ -313,7 +318,7 @@ class TrainerNode:
         key = member.identity.public_key
         noise_key = learning.noise_key or member.identity
         states = learning.states
-        settings = decode_train_settings(state.configuration.training).at_round(duty.base_height)
+        settings = _get_settings(state.configuration.training, duty.base_height)
         training = Training(
             duty.model,
             start,

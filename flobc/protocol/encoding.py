@@ -271,6 +271,26 @@ def _sequence(item: _Form) -> _Form:
     def read(reader: _Reader) -> tuple[Any, ...]:
         return tuple(map(item.read, itertools.repeat(reader, reader.length(item.minimum or 1))))
 
+    form = _Form(write, read, 4)
+    packed = item.packed
+    is_integer = packed is not None and packed.length is None and packed.members is None
+    return _pack_integers(form, packed.code) if packed is not None and is_integer else form
+
+
+def _pack_integers(plain: _Form, code: str) -> _Form:
+    """Return a form that writes and reads a whole sequence of integers with one call, such as a pass's scores."""
+    size = struct.calcsize(f">{code}")
+
+    def write(out: list[bytes], values: tuple[int, ...]) -> None:
+        try:
+            out.append(struct.pack(f">I{len(values)}{code}", len(values), *values))
+        except (struct.error, TypeError):
+            plain.write(out, values)  # raises an error that names the value
+
+    def read(reader: _Reader) -> tuple[int, ...]:
+        count = reader.length(size)
+        return struct.unpack(f">{count}{code}", reader.take(count * size))
+
     return _Form(write, read, 4)
 
 
@@ -290,8 +310,9 @@ def _mapping(key: _Form, value: _Form) -> _Form:
         result: dict[Any, Any] = {}
         previous = b""
         for index in range(reader.length(max(1, key.minimum + value.minimum))):
+            start = reader.offset
             item = key.read(reader)
-            encoded = key_bytes(item)
+            encoded = reader.data[start : reader.offset]
             if index and encoded <= previous:
                 raise RemoteProtocolError("WIRE-6", "keys in ascending order", encoded.hex())
             previous = encoded
@@ -303,8 +324,10 @@ def _mapping(key: _Form, value: _Form) -> _Form:
 
 def _optional(inner: _Form) -> _Form:
     def write(out: list[bytes], value: Any) -> None:
-        _write_bool(out, value is not None)
-        if value is not None:
+        if value is None:
+            out.append(b"\x00")
+        else:
+            out.append(b"\x01")
             inner.write(out, value)
 
     return _Form(write, lambda reader: inner.read(reader) if _read_bool(reader) else None, 1)

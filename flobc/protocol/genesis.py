@@ -7,6 +7,7 @@ construction. Only a certified block can change validators or params later (``co
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Collection, Sequence
 from math import prod
 from typing import Literal, Protocol, TypeVar
@@ -114,7 +115,14 @@ class ModelSpec:
 
     def count(self, *kinds: TensorKind) -> int:
         """Return how many coordinates the tensors of these kinds have together."""
-        return sum(prod(tensor.shape) for tensor in self.tensors if tensor.kind in kinds)
+        return sum(size for kind, size in self._sizes.items() if kind in kinds)
+
+    @functools.cached_property  # each check of an update's header needs them
+    def _sizes(self) -> dict[TensorKind, int]:
+        sizes: dict[TensorKind, int] = {}
+        for tensor in self.tensors:
+            sizes[tensor.kind] = sizes.get(tensor.kind, 0) + prod(tensor.shape)
+        return sizes
 
     def count_head(self) -> int:
         """Return the size of the last two trained tensors, or of the last one, as far as they are small (AGG-35)."""
