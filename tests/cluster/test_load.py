@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -38,15 +40,56 @@ VALUES = {
         "options": ["--sync", "bsp", "--round-timeout", "30s", "--max-regression", "0%"],
     },
 }
+NEWCOMERS_PLAN = f"""\
+name: From 25 to 100 trainers
+steps:
+  - {{trainers: 25, validators: 4}}
+  - {{trainers: 100, validators: 4}}
+repeats: 1
+warm_up: {{rounds: 2}}
+measure: {{rounds: 5}}
+drain: {{quiet_s: 5, timeout_s: {PATIENCE_S:.0f}}}
+ready_timeout_s: {PATIENCE_S:.0f}
+"""
+NEWCOMERS_VALUES = VALUES | {
+    "ratio": "1:4",
+    "trainers": {"minIntervalMs": 0, "perPod": 25},
+    "chain": {"task": "synthetic:parameters=20000", "options": ["--max-regression", "0%"]},
+}
+JOINING_BLOCKS = 3
+"""The first block after a pod is ready may be closed already. The second admits its trainers; the third has them."""
 
 
 @pytest.fixture
-def release(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
+def release(request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
     lab = Release(cluster, NAMESPACE, "lab")
-    lab.install(tmp_path, VALUES)
+    lab.install(tmp_path, getattr(request, "param", VALUES))
     lab.wait_until("the first block", lambda: lab.read_height() >= 1)
     yield lab
     cluster.delete_namespace(NAMESPACE)
+
+
+def run_plan(release: Release, text: str, out: Path, *options: str) -> list[dict[str, Any]]:
+    """Run a load test, check that it looked for lost updates (ROUND-12), and return its measurements."""
+    plan = out.with_suffix(".yaml")
+    plan.write_text(text)
+    where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
+    assert main(["ops", "load-test", str(plan), "--out", str(out), *where, *options]) == 0
+    steps = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
+    for each in steps:
+        counted = re.match(r"\d+ published: (\d+) decided, .* 0 lost;", each["checks"]["updates"])
+        assert counted is not None, each["checks"]
+        assert int(counted[1]) >= each["decided"]
+    return steps
+
+
+@pytest.mark.parametrize("release", [NEWCOMERS_VALUES], indirect=True, ids=["25 per pod"])
+def test_75_newcomers_take_part_within_three_blocks(release: Release, tmp_path: Path) -> None:
+    """CHAIN-9."""
+    _, grown = run_plan(release, NEWCOMERS_PLAN, tmp_path / "report")
+    print(f"\n  all took part after {grown['joining_blocks']} blocks; {grown['checks']}", end="")
+    assert grown["joining_blocks"] <= JOINING_BLOCKS
+    assert grown["decided"] == 100 * len(grown["round_s"])
 
 
 def test_a_plan_is_measured_through_the_api_and_the_release_restored(
@@ -57,13 +100,9 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(
     (programs / "helm").symlink_to(release.cluster.helms[max(release.cluster.helms)])
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
     chain = release.verify()["chain"]
-    plan, out = tmp_path / "plan.yaml", tmp_path / "report"
-    plan.write_text(PLAN)
-    where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
-    assert main(["ops", "load-test", str(plan), "--out", str(out), *where, "--chart", str(CHART)]) == 0
+    out = tmp_path / "report"
+    steps = run_plan(release, PLAN, out, "--chart", str(CHART))
     assert "may miss phases" not in capsys.readouterr().err
-    actual = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
-    steps = [line for line in actual if "trainers" in line]
     assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (2, 2), (2, 2), (1, 1)]
     for each in steps:
         assert each["decided"] >= 3

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.filesystem.key_files import claim_unused, create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
@@ -146,8 +146,14 @@ def test_a_pod_of_several_trainers_has_a_key_for_each(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     enrolled = enrol(tmp_path, "trainer", 2, per_pod=3)
     assert enrolled.returncode == 0, enrolled.stderr
-    keys = {path.name: path.read_bytes() for path in (tmp_path / "data" / "keys").iterdir()}
+    keys = {path.name: path.read_bytes() for path in (tmp_path / "data" / "keys").glob("trainer-*")}
     assert sorted(keys) == ["trainer-6", "trainer-7", "trainer-8"]
+    made = tmp_path / "data" / "keys" / "trainer-7"
+    assert len(list(made.parent.glob("*.unused"))) == 2, "a key from a Secret may have signed elsewhere"
+    assert claim_unused(made, load_key_file(made).public_key)
+    assert enrol(tmp_path, "trainer", 2, per_pod=3).returncode == 0
+    assert made.read_bytes() == keys["trainer-7"]
+    assert not claim_unused(made, load_key_file(made).public_key), "ROUND-2: after a restart, it may have signed"
     assert keys["trainer-6"] == b"a founder"
     assert keys["trainer-7"] != keys["trainer-8"]
 

@@ -119,6 +119,16 @@ def test_the_book_knows_who_took_part_and_what_was_accepted() -> None:
     assert book.count_accepted(1, 2) == 4
 
 
+def test_blocks_are_counted_until_all_trainers_have_taken_part() -> None:
+    chain = build_chain()
+    for trainers in ((0, 1), (0, 1), (0, 1), (1, 2), (0, 2)):
+        chain.play_round(*trainers)
+    book = build_book(chain)
+    assert [book.count_joining_blocks(1, ready, 3) for ready in range(6)] == [4, 3, 2, 1, 1, None]
+    assert book.count_joining_blocks(4, 3, 3) == 2, "earlier blocks do not count"
+    assert book.count_joining_blocks(1, 0, 4) is None
+
+
 def test_the_census_counts_whole_updates_of_a_topic() -> None:
     chain = build_chain()
     whole, half, forged = chain.update(0), chain.update(1, num_chunks=2), chain.update(2)

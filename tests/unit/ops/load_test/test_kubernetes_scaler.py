@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import numpy as np
@@ -286,6 +287,36 @@ def test_each_pod_s_metrics_are_read_through_the_api(api: KubeApi, cluster: Clus
             api.ports[f"{RELEASE}-trainer-{ordinal}", 9100] = (host, int(port))
         with Release(cluster, NAMESPACE, RELEASE, LoadPlan(), print).open_metrics("trainer", 2) as addresses:
             assert [busy_s for _, busy_s in read_busy(addresses, print)] == [9, 10]
+
+
+def test_each_broker_is_reached_by_the_name_that_it_advertises(api: KubeApi, cluster: Cluster) -> None:
+    """Two other servers stand in for the brokers. The proxy leads nowhere else."""
+    api.add_pod("ledger", 0)
+    with closing(Metrics()) as first, closing(Metrics()) as second:
+        for index, metrics in enumerate((first, second)):
+            metrics.set("flobc_height", 70 + index)
+            host, _, port = metrics.serve("127.0.0.1:0").rpartition(":")
+            api.add_pod("kafka", index)
+            api.ports[f"{RELEASE}-kafka-{index}", 9092] = (host, int(port))
+        with Release(cluster, NAMESPACE, RELEASE, LoadPlan(), print).open_kafka() as kafka:
+            assert kafka is not None
+            assert kafka.proxy is not None
+            assert kafka.address == "lab-kafka-0:9092,lab-kafka-1:9092"
+            for index in (1, 0):
+                with closing(HTTPConnection(kafka.proxy.address)) as connection:
+                    connection.set_tunnel(f"lab-kafka-{index}.lab-kafka.{NAMESPACE}.svc:9092")
+                    connection.request("GET", "/metrics?name[]=flobc_height")
+                    assert f"flobc_height 7{index}.0".encode() in connection.getresponse().read()
+            for server in ("lab-ledger-0:9092", "lab-kafka-0:9093", "example.org:9092"):
+                with pytest.raises(OSError, match="502"):
+                    kafka.proxy.connect(server)
+
+
+def test_a_release_without_its_own_kafka_says_so_at_once(cluster: Cluster) -> None:
+    said: list[str] = []
+    with Release(cluster, NAMESPACE, RELEASE, LoadPlan(), said.append).open_kafka() as kafka:
+        assert kafka is None
+    assert said[0].endswith("give --kafka ADDRESS.")
 
 
 def test_a_way_to_a_pod_needs_one_that_is_ready(api: KubeApi, cluster: Cluster) -> None:

@@ -103,3 +103,11 @@ def test_the_report_states_what_the_chain_ran_with_and_where_it_waited() -> None
     text = build_markdown(PLAN, "a release", compute_figures(PLAN, measurements), measurements)
     assert [line for line in text.splitlines() if "ran with" in line] == ["- at 7:3, the chain ran with `sync ssp`"]
     assert "**4 rounds waited for the deadline** (at 7:3)" in text
+
+
+def test_the_report_says_how_soon_added_trainers_took_part(tmp_path: Path) -> None:
+    repeats = [replace(measure(STEPS[0]), joining_blocks=blocks) for blocks in (3, None, 1)]
+    write(tmp_path, [*repeats, measure(STEPS[1])])
+    assert f"all took part within 3 blocks at {STEPS[0].name}.\n" in (tmp_path / "report.md").read_text()
+    points = json.loads((tmp_path / "report.json").read_text())["points"]
+    assert [point["joining_blocks"] for point in points] == [3, None]
