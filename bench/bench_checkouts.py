@@ -19,7 +19,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this file can be run by its path
 
 from bench.bench_services import AGGREGATOR, PARAMETERS, SYNC, TRAINERS, VALIDATORS, WARM_UP
-from bench.bench_verify import build_command
+from bench.bench_verify import build_command, build_python_path
 from bench.system_usage import measure_usage
 from flobc.chain.local_system_directory import get_process
 
@@ -46,7 +46,8 @@ def wait_for_block(root: Path, height: int) -> None:
 
 def measure_round_cpu_s(checkout: Path, rounds: int) -> float:
     """Return the mean CPU seconds of a round of the services in ``checkout``."""
-    environment = {**os.environ, "PYTHONPATH": str(checkout), "FLOBC_LOG_LEVEL": "DEBUG"}  # as in bench_services.py
+    # The log level is that of bench_services.py.
+    environment = {**os.environ, "PYTHONPATH": build_python_path(checkout), "FLOBC_LOG_LEVEL": "DEBUG"}
 
     def ask(*arguments: str) -> Any:
         """Return the JSON that a ``flobc`` command prints."""

@@ -23,7 +23,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this file can be run by its path
 
-from bench.bench_verify import build_command
+from bench.bench_verify import build_command, build_python_path
 from bench.processes import read_process
 from bench.system_usage import measure_usage
 from flobc.chain.local_system_directory import get_process
@@ -42,8 +42,7 @@ _BLOCK = re.compile(rb"block (\d+): (\d+) accepted")
 @contextmanager
 def running(checkout: Path, root: Path, options: Sequence[str]) -> Iterator[dict[str, int | None]]:
     """Context manager: run a system with the code in ``checkout``, and yield its process ids by name."""
-    folders = [checkout, *sorted(checkout.glob("services/*/"))]
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, folders))}
+    environment = {**os.environ, "PYTHONPATH": build_python_path(checkout)}
 
     def ask(*arguments: str) -> Any:
         command = build_command(*arguments, "--dir", str(root), "--quiet", "--json")

@@ -62,6 +62,11 @@ def build_command(*arguments: str) -> list[str]:
     return [sys.executable, "-P", "-c", PROGRAM, *arguments]
 
 
+def build_python_path(checkout: Path) -> str:
+    """Return the PYTHONPATH for the library and the services of a checkout."""
+    return os.pathsep.join(map(str, [checkout, *sorted(checkout.glob("services/*/"))]))
+
+
 def execute(checkout: Path, folder: Path, *arguments: str) -> Duration:
     """Run a ``flobc`` command with the code in ``checkout``. **Raises** SystemExit if it fails.
 

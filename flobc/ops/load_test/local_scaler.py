@@ -43,6 +43,7 @@ class LocalScaler:
         self._timeout_s = timeout_s
         self._root = root
         self._say = say
+        self._started: set[int] = set()  # trainer processes
         self._genesis = load_genesis(root)
         self._settings = load_settings(root, self._genesis.params)
 
@@ -85,7 +86,7 @@ class LocalScaler:
                     f"{process.name} ended right after its start; its log {process.log} ends with: "
                     f"{process.read_last_lines()}"
                 )
-        return all(_is_training(self._root, index) for index in _list_trainers(plan))
+        return all(_is_training(self._root, index) for index in self._started.intersection(_list_trainers(plan)))
 
     def _validate_trainers(self, plan: SystemPlan, replicas: int) -> None:
         members = len(self._genesis.trainers)
@@ -152,6 +153,7 @@ class LocalScaler:
         if get_process(self._root, role, index).pid is None:
             self._say(f"{role}-{index} starts")
             start_node(self._root, self._settings, plan, role, index)
+            self._started.add(index)
 
 
 def _list_trainers(plan: SystemPlan) -> list[int]:
@@ -166,7 +168,7 @@ def find_metrics(root: Path, role: str, index: int) -> str | None:
 
 
 def _is_training(root: Path, index: int) -> bool:
-    """Return whether a trainer process is ready, as its pod's probe would. Without metrics, it only has to run."""
+    """Return whether a trainer process that was started from here is ready. Without metrics, it only has to run."""
     address = find_metrics(root, "trainer", index)
     if address is None:
         return os.environ.get("FLOBC_METRICS") == ""
