@@ -11,6 +11,11 @@ from flobc.adapters.filesystem.atomic_files import SLOTS, RecycledFiles
 SIZE = 300_000
 
 
+@pytest.fixture(autouse=True)
+def _reuse_small_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.adapters.filesystem.atomic_files.SMALLEST_REUSED_BYTES", 1)
+
+
 def list_inodes(directory: Path) -> set[int]:
     return {path.stat().st_ino for path in directory.iterdir()}
 
@@ -24,6 +29,19 @@ def test_a_dropped_file_is_written_over(tmp_path: Path) -> None:
     files.write(tmp_path / "b", [b"sh", b"ort"])
     assert files.read(tmp_path / "b", SIZE) == b"short"
     assert list_inodes(tmp_path) == before
+
+
+def test_a_small_file_is_deleted_and_takes_no_large_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    files = RecycledFiles(tmp_path)
+    files.write(tmp_path / "large", [bytes(SIZE)])
+    before = list_inodes(tmp_path)
+    files.drop(tmp_path / "large")
+    files.write(tmp_path / "small", [b"sm", memoryview(b"all")])
+    assert files.read(tmp_path / "small", SIZE) == b"small"
+    files.drop(tmp_path / "small")
+    assert list_inodes(tmp_path) == before
+    assert [path.stat().st_size for path in tmp_path.iterdir()] == [SIZE]
 
 
 def test_what_somebody_reads_is_not_written_over(tmp_path: Path) -> None:
@@ -47,15 +65,16 @@ def test_only_so_many_dropped_files_are_kept(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) == SLOTS
 
 
-def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
-    def fail() -> bytes:
+def test_a_write_that_fails_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> int:
         raise OSError("no room")
 
     files = RecycledFiles(tmp_path)
     files.write(tmp_path / "a", [b"first"])
     files.drop(tmp_path / "a")
+    monkeypatch.setattr(os, "writev", fail)
     with pytest.raises(OSError, match="no room"):
-        files.write(tmp_path / "b", (fail() for _ in range(1)))
+        files.write(tmp_path / "b", [b"other"])
     assert list(tmp_path.iterdir()) == []
 
 

@@ -53,6 +53,14 @@ def test_invalid_boxes_for_some_validators() -> None:
         assert open_all(mixed) == [None] * 4
 
 
+def test_invalid_single_box() -> None:
+    """PRIV-3: every validator finds it, also the one whose box it is."""
+    good = decode(UpdateKeys, encode_keys(SECRET, CONTEXT, KEYS))
+    for place in range(len(KEYS)):
+        boxes = (*good.boxes[:place], bytes(32), *good.boxes[place + 1 :])
+        assert open_all(encode(UpdateKeys(good.point, boxes))) == [None] * 4
+
+
 def test_invalid_keys_of_another_update() -> None:
     """PRIV-2: whoever copies them cannot make a validator tell the secret as its own."""
     assert open_all(encode_keys(SECRET, b"another update", KEYS)) == [None] * 4

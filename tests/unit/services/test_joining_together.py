@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 
 from flobc.chain.invitations import build_join, create_invitation, find_join
-from flobc.node.topic_threads import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, compute_updates_pause_s
+from flobc.node.topic_threads import LONGEST_PAUSE_S, SHORTEST_PAUSE_S, Outbox, compute_updates_pause_s
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.messages import Join, Presence, Signed, Status, encode_record, read_record, sign
 from tests.support.dialogue import OPERATOR, build_params, identity
@@ -115,3 +116,23 @@ def test_the_pause_between_reads_shrinks_with_the_missing_updates() -> None:
     pauses = [compute_updates_pause_s(missing) for missing in (10_000, 100, 50, 10, 0, -5)]
     assert LONGEST_PAUSE_S == pauses[0] > pauses[1] > pauses[2] > pauses[3]
     assert pauses[3:] == [SHORTEST_PAUSE_S] * 3
+
+
+def test_the_leaves_of_a_process_are_relayed_together(build: Build, monkeypatch: pytest.MonkeyPatch) -> None:
+    """SYNC-26: the log acknowledges nothing, so no leave can have waited for another one."""
+    simulation = build(5, 1)
+    relayed: set[bytes] = set()
+
+    def hold(_: object, key: bytes, value: bytes, traces: object = ()) -> Future[None]:
+        if isinstance(record := read_record(value), Presence):
+            relayed.add(record.trainer)
+        return Future()
+
+    monkeypatch.setattr(Outbox, "append", hold)
+    simulation.start_validator(0)
+    chain = build_initial_state(simulation.genesis).chain
+    updates = simulation.open_topics().updates
+    for trainer in simulation.identities:
+        leave = sign(Presence(chain, trainer.public_key, 0, 1, Status.STOPPED), trainer)
+        updates.append(trainer.public_key, encode_record(leave))
+    wait_until(lambda: len(relayed) == 5, "five leaves")
