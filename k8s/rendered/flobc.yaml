@@ -1083,13 +1083,13 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ validator ] && [ ! -e \"$keys/validator-$FLOBC_INDEX\" ]; then\n    echo \"There is no key validator-$FLOBC_INDEX, so\
     \ this pod waits; add validators with helm upgrade, not kubectl scale.\" >&2\n    until [ -e \"$keys/validator-$FLOBC_INDEX\"\
     \ ]; do sleep 1; done\nfi\n\numask 077\nplace() { # FROM TO: whole or not at all\n    cp \"$1\" \"$2.new\"\n    mv \"\
-    $2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index + PER_POD - 1))\nwhile\
-    \ [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e \"$keys/$role-$index\" ]; then\n\
-    \        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        rm -f \"$own.new\"\n       \
-    \ python -m flobc.cli.main ops member keygen --quiet \"$own.new\" >/dev/null\n        mv \"$own.new\" \"$own\"\n    fi\n\
-    \    index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\
-    \nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model\
-    \ \"$chain/genesis\" \"$data/models\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
+    $2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nset -- # the keys to create\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index\
+    \ + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e \"$keys/$role-$index\"\
+    \ ]; then\n        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        set -- \"$@\" \"$own\"\
+    \n    fi\n    index=$((index + 1))\ndone\nif [ \"$#\" -gt 0 ]; then\n    python -m flobc.ops.k8s_jobs create-keys \"$@\"\
+    \nfi\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [\
+    \ \"$role\" = validator ]; then\n    mkdir -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model \"\
+    $chain/genesis\" \"$data/models\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service
