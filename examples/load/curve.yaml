@@ -1,5 +1,5 @@
 # Throughput over the ratio of trainers to validators, up to a hundred trainers, for a release such as:
-#   helm install lab charts/flobc -n flobc --set scaling=external,ratio=1:4 --set trainers.perPod=25,trainers.minIntervalMs=0 \
+#   helm install lab CHART -n flobc --set scaling=external,ratio=1:4,trainers.perPod=25,trainers.minIntervalMs=0 \
 #     --set 'chain.task=synthetic:parameters=20000' --set 'chain.options={--max-regression,0%}'
 name: From 25 to 100 trainers
 steps:
