@@ -47,18 +47,23 @@ def open_location(location: str, find_tls: FindTls) -> ChainReader:
 
 
 def open_segments(
-    locations: Sequence[str], find_tls: FindTls, key_file: Path | None = None, secrets: Path | None = None
+    locations: Sequence[str | Callable[[], ChainReader]],
+    find_tls: FindTls,
+    key_file: Path | None = None,
+    secrets: Path | None = None,
 ) -> tuple[ChainReader, list[Segment]]:
     """Return a reader whose genesis is the chain's, and the segments at all locations, which may also be archives.
 
+    A location can also be a function that opens it.
     All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
     ``key_file`` and ``secrets`` are those of ``load_decryption_keys``. **Raises** like ``open_location``.
     """
     segments: list[Segment] = []
     beside: ChainReader | None = None
     for location in locations:
-        if not is_archive(location):
-            segment, probed = _probe(partial(open_location, location, find_tls), is_alone=len(locations) == 1)
+        if callable(location) or not is_archive(location):
+            open_reader = location if callable(location) else partial(open_location, location, find_tls)
+            segment, probed = _probe(open_reader, is_alone=len(locations) == 1)
             segments.append(segment)
             beside = beside if beside is not None and beside.keys else probed
             continue

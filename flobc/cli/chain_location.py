@@ -28,6 +28,7 @@ from flobc.user_code.plugins import allow_rules
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
+    from flobc.adapters.kafka import KafkaSettings
 
 # The clients of ledgers are imported where they are used, because most chains are read from files.
 
@@ -138,6 +139,23 @@ class ChainLocation:
         tls = self.read_tls()
         return open_location(str(self._find_study_chain() or self.text), lambda: tls)
 
+    def open_with_log(self) -> ChainReader:
+        """Like ``open``, but also read the log and the updates of a release that has its own Kafka."""
+        if self.bundled_kafka is None:
+            return self.open()
+        from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415
+
+        return RemoteReader(self.addresses, self.read_tls(), self.bundled_kafka)
+
+    @cached_property
+    def bundled_kafka(self) -> KafkaSettings | None:
+        """How to reach the Kafka of a chain's release until the command ends, or None. **Raises** FlobcError."""
+        if self.release.name is None or not self.addresses:
+            return None
+        from flobc.ops.release_kafka import reaching_kafka  # noqa: PLC0415
+
+        return click.get_current_context().with_resource(reaching_kafka(self.release.found, "reader"))
+
     def _find_study_chain(self) -> Path | None:
         """Return the chain's file if PATH is a study's folder. **Raises** UsageError if that has none."""
         path = self.path
@@ -160,9 +178,9 @@ class ChainLocation:
 
         return read_annotations(reader, self.path)
 
-    def open_for_command(self) -> ChainReader:
+    def open_for_command(self, *, with_log: bool = False) -> ChainReader:
         """Like ``open``, but close the reader when the command ends. An open client of Kafka keeps reconnecting."""
-        reader = self.open()
+        reader = self.open_with_log() if with_log else self.open()
         click.get_current_context().call_on_close(reader.close)
         return reader
 

@@ -94,7 +94,7 @@ def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annota
     return tuple(list_sentences(watch.list_notices() + absent, annotations))
 
 
-def read_summary(reader: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
+def read_summary(reader: ChainReader, path: Path | None, progress: Progress | None = None) -> ChainSummary:
     """Read a chain's log and return the data of its report.
 
     ``progress`` is called after each block with the number of finished blocks and of all blocks.
@@ -149,7 +149,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         annotations=annotations,
         trust={key: [shares.get(key) for shares in trust] for key in keys},
         epsilons=compute_spending(state),
-        virtual_ms=_load_virtual_times(path),
+        virtual_ms={} if path is None else _load_virtual_times(path),
         sites=load_site_tests(annotations.run),
         site_table=watch.build_table(genesis.metric_name),
         masks=load_masks(annotations.run),

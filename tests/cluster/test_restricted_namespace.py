@@ -95,6 +95,10 @@ def test_commands_read_the_chain(release: Release, tmp_path: Path) -> None:
     assert ask(release, "chain", "blocks", "--height", "2")["height"] == 2
     assert ask(release, "chain", "contribution")["contributions"]
     assert ask(release, "model", "export", "--out", str(tmp_path / "model"))["height"] >= 3
+    assert ask(release, "chain", "report", "--out", str(tmp_path / "report"))["height"] >= 3
+    archived = ask(release, "chain", "archive", "--out", str(tmp_path / "archive"))["height"]
+    assert ask(release, "verify", str(tmp_path / "archive"))["height"] >= archived >= 3
+    assert ask(release, "chain", "export", "--out", str(tmp_path / "chain.flobc.zip"))["height"] >= 3
     with subprocess.Popen(build_command(release, "explorer", "--port", "0"), stdout=subprocess.PIPE) as explorer:
         try:
             assert explorer.stdout is not None

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import urllib3
 from kubernetes import client, config
@@ -129,6 +129,7 @@ def _find_objection(error: ApiException) -> str | None:
 _HOST = "127.0.0.1"
 _PIECE_BYTES = 1 << 16
 _POLL_S = 0.5
+_CONNECT = re.compile(r"CONNECT (?P<pod>[\w-]+)[\w.-]*:(?P<port>\d{1,5}) HTTP/1\.[01]\r\n", re.ASCII)
 
 
 class PodForward:
@@ -158,9 +159,10 @@ class PodForward:
         """The local address for clients."""
         return f"{_HOST}:{self._listener.getsockname()[1]}"
 
-    def __enter__(self) -> PodForward:
+    def __enter__(self) -> Self:
         if self._index is None:
-            with self._connect():  # fail early without such a pod or the right, because a client sees no reason
+            # Fail early without such a pod or the right, because a client would see no reason.
+            with self._connect(self._list_ready()[0]):
                 pass
         self._thread.start()
         return self
@@ -180,12 +182,11 @@ class PodForward:
 
     def _carry(self, near: socket.socket) -> None:
         """Copy bytes in both directions until one side closes. Without a ready pod, close the client's connection."""
-        with near, contextlib.suppress(FlobcError, OSError), self._connect() as far:
+        with near, contextlib.suppress(FlobcError, OSError), self._connect(self._select_pod(near)) as far:
             _pass_both_ways(near, far, self._stopped)
 
     @contextmanager
-    def _connect(self) -> Iterator[socket.socket]:
-        pod = self._find_pod()
+    def _connect(self, pod: str) -> Iterator[socket.socket]:
         with in_our_words(f"forward a port of the pod {pod}", self._rights):
             request = self._cluster.copy_core().connect_get_namespaced_pod_portforward
             forward = portforward(request, pod, self._namespace, ports=str(self._port))
@@ -195,7 +196,10 @@ class PodForward:
             finally:
                 _drain(forward.socket(self._port))
 
-    def _find_pod(self) -> str:
+    def _select_pod(self, near: socket.socket) -> str:
+        return self._list_ready()[0]
+
+    def _list_ready(self) -> list[str]:
         with in_our_words(f"list the pods of {self._namespace}", self._rights):
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace,
@@ -209,7 +213,27 @@ class PodForward:
         if not ready:
             doctor = f"flobc doctor --release {self._release} -n {self._namespace}"
             raise TransientError(f"No {self._role} of release {self._release} is ready; see why: {doctor}", _POLL_S)
-        return str(ready[0])
+        return ready
+
+
+class PodProxy(PodForward):
+    """An HTTP proxy (CONNECT) to one port of a role's pods. The first label of the requested host names the pod.
+
+    Kafka's clients need it: brokers send them to names that only the cluster can resolve.
+    """
+
+    def _select_pod(self, near: socket.socket) -> str:
+        near.settimeout(TIMEOUT_S)
+        request = b""
+        while not request.endswith(b"\r\n\r\n") and (piece := near.recv(_PIECE_BYTES - len(request))):
+            request += piece
+        near.settimeout(None)
+        match = _CONNECT.match(request.decode(errors="replace"))
+        if match is None or int(match["port"]) != self._port or match["pod"] not in self._list_ready():
+            near.sendall(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
+            raise TransientError(f"The request names no ready {self._role} of release {self._release}.", _POLL_S)
+        near.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+        return match["pod"]
 
 
 def is_ready(pod: Any) -> bool:

@@ -19,6 +19,7 @@ from flobc.adapters.kubernetes.client import (
     TIMEOUT_S,
     Cluster,
     PodForward,
+    PodProxy,
     in_our_words,
     is_ready,
 )
@@ -26,6 +27,9 @@ from flobc.adapters.kubernetes.pod_problems import describe_problem
 from flobc.errors import TransientError, UsageError
 
 LEDGER_PORT = 7000
+KAFKA_PORT = 9092
+METRICS_PORT = 9100
+"""The ports in the chart."""
 _CHART = "app.kubernetes.io/name"
 _SITE_CHART = "flobc-site"
 
@@ -130,6 +134,14 @@ class Release:
     def forward_ledgers(self) -> PodForward:
         """Return a context manager that forwards a local port to any ready ledger."""
         return PodForward(self.cluster, self.namespace, self.name, self.ledgers.role, LEDGER_PORT)
+
+    def forward_metrics(self, role: str, index: int) -> PodForward:
+        """Return a context manager that forwards a local port to the metrics of one pod of a StatefulSet."""
+        return PodForward(self.cluster, self.namespace, self.name, role, METRICS_PORT, index)
+
+    def forward_kafka(self) -> PodProxy:
+        """Return a context manager with a local HTTP proxy to the bundled brokers, which have their pods' names."""
+        return PodProxy(self.cluster, self.namespace, self.name, "kafka", KAFKA_PORT)
 
     def run(self, pod: Pod, command: Sequence[str], timeout_s: float) -> Output:
         """Run a command in a pod's main container, as ``kubectl exec`` does. Thread-safe."""

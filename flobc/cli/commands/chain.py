@@ -15,9 +15,7 @@ import click
 from flobc.analysis.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.export import export_chain
-from flobc.chain.locations import parse_ledgers
 from flobc.chain.offchain_metadata import Annotations, find_last_height
-from flobc.chain.readers import open_chain
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span, require_chain_id
@@ -29,7 +27,7 @@ from flobc.cli.chain_location import (
     require_height,
     require_range,
 )
-from flobc.cli.click_extensions import Group, argument, flag, option
+from flobc.cli.click_extensions import Group, flag, option
 from flobc.cli.commands.status import describe_run
 from flobc.cli.output import (
     BLOCK_LEGEND,
@@ -56,7 +54,6 @@ from flobc.cli.shared_options import (
     kafka_option,
     range_options,
 )
-from flobc.config.value_types import expand_path, text
 from flobc.errors import NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.protocol.blocks import Block
@@ -230,7 +227,7 @@ def contribution(
 
 @chain.command(example="chain report --out page")
 @chain_argument
-@option("--out", DIR, "directory for the report (default: report/ in a run, or NAME-report beside an export)")
+@option("--out", DIR, "directory for the report (default: report/ in a run, or else NAME-report)")
 def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     """Write a page about a chain: its metric, trust, rejections, bytes.
 
@@ -240,18 +237,23 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     from flobc.report.chain_report import read_summary, write_chain_report  # noqa: PLC0415 - loads matplotlib
 
     root = location.path
-    if root is None:
+    if root is None and location.bundled_kafka is None:
         raise UsageError(
             "A report needs the chain's log, which ledgers do not have; use flobc explorer, or an archive."
         )
-    beside = Path() if location.release.name else root.parent
-    out = out or (root / "report" if root.is_dir() else beside / f"{root.stem}-report")
+    if root is None or location.release.name:
+        name = str(location.release.name)
+        source = [*filter(None, [location.given]), "--release", name]
+        out = out or Path(f"{location.given or name}-report")
+    else:
+        source = [root.name]
+        out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
-    with closing(location.open()) as reader, show_steps("reading", console) as progress:
+    with closing(location.open_with_log()) as reader, show_steps("reading", console) as progress:
         facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
         summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
-    write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", root.name]))
+    write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *source]))
     last = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {
         "page": str(out / "report.html"),
@@ -286,7 +288,7 @@ def export(
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     check_parent_folder(out)
-    reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
+    reader = load_decryption_keys(location.open_for_command(with_log=True), key_file, secrets)
     find_study(reader)  # an invalid proof is not passed on
     with show_steps("exporting", console) as progress:
         try:
@@ -300,7 +302,7 @@ def export(
             )
         except NotFoundError as error:
             raise UsageError(str(error)) from error
-    if location.addresses:
+    if location.addresses and not reader.has_log:
         console.warn(
             "Ledgers have neither the log nor the updates, so the file has only blocks and models, and flobc verify "
             "can check only their certificates."
@@ -311,7 +313,7 @@ def export(
 
 
 @chain.command("archive", example="chain archive chain --out s3://backups/chain")
-@argument("given", text("a path or addresses", metavar="SOURCE"))
+@chain_argument
 @option("--out", ANY_PATH, "a directory or s3://BUCKET/PREFIX", required=True)
 @flag(
     "--payloads/--no-payloads", "include the updates, which flobc verify --full needs", default=False, show_default=True
@@ -319,15 +321,15 @@ def export(
 @kafka_option()
 @genesis_option()
 def append_to_archive(
-    given: str, out: str, payloads: bool, kafka: str | None, genesis_path: Path | None, console: Console
+    location: ChainLocation, out: str, payloads: bool, kafka: str | None, genesis_path: Path | None, console: Console
 ) -> None:
     """Append a chain's new blocks to an archive, before ledgers delete them.
 
-    SOURCE is a system, a run, an exported chain, or ledgers as HOST:PORT,HOST:PORT. Ledgers need --kafka too. The exit
+    PATH is a system, a run, an exported chain, or ledgers as HOST:PORT,HOST:PORT. Ledgers need --kafka too. The exit
     code is 1 if blocks were lost, or will be without a change.
     """
     store = open_object_store(out)
-    with closing(open_source(given, kafka, genesis_path)) as source, show_steps("archiving", console) as progress:
+    with closing(open_source(location, kafka, genesis_path)) as source, show_steps("archiving", console) as progress:
         report = archive_chain(source, store, payloads=payloads, progress=progress)
     for warning in describe_losses(report):
         console.warn(warning)
@@ -363,19 +365,20 @@ def describe_losses(report: ArchiveReport) -> list[str]:
     return warnings
 
 
-def open_source(given: str, kafka: str | None, genesis_path: Path | None) -> ChainReader:
+def open_source(location: ChainLocation, kafka: str | None, genesis_path: Path | None) -> ChainReader:
     """Open the chain to archive. **Raises** UsageError, DataError, TransientError."""
-    path = expand_path(given)
-    if not parse_ledgers(given):
+    if location.given is None and location.release.name is None:  # the newest run would end up in another's archive
+        raise UsageError("flobc chain archive needs PATH or --release; see: flobc chain archive --help")
+    if not location.addresses:
         if kafka is not None or genesis_path is not None:
-            raise UsageError(
-                "--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as SOURCE."
-            )
-        return open_chain(path)
-    if kafka is None:
+            raise UsageError("--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as PATH.")
+        return location.open()
+    if kafka is None and location.bundled_kafka is None:
         raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415 - needs the extra services
-    from flobc.runtime.settings import find_kafka, find_tls  # noqa: PLC0415
+    from flobc.runtime.settings import find_kafka  # noqa: PLC0415
 
-    return RemoteReader(parse_ledgers(given), find_tls(), find_kafka(kafka, "archive"), genesis)
+    settings = location.bundled_kafka if kafka is None else find_kafka(kafka, "archive")
+    assert settings is not None
+    return RemoteReader(location.addresses, location.read_tls(), settings, genesis)

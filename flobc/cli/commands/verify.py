@@ -63,7 +63,7 @@ def verify(
     HOST:PORT,HOST:PORT (default: the newest run). Several parts of one chain are verified as one.
     """
     locations = location.list_parts(more)
-    tls = next((each for each in locations if each.addresses), location).read_tls()
+    tls = next((each for each in reversed(locations) if each.addresses), location).read_tls()
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
         if more or full or key_file or secrets:
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
@@ -74,7 +74,8 @@ def verify(
             raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
         _verify_study_folder(folders[0], chain_id, federation, console, full=full)
         return
-    reader, segments = open_segments([each.text for each in locations], lambda: tls, key_file, secrets)
+    sources = [each.open_with_log if each.release.name else each.text for each in locations]
+    reader, segments = open_segments(sources, lambda: tls, key_file, secrets)
     with _answering_failure(console):
         require_chain_id(reader.genesis, chain_id)
         with damage_breaks(0, "STUDY-11"):

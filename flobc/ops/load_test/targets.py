@@ -13,18 +13,22 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter
-from flobc.chain.local_system_directory import get_process, is_system_directory, load_plan
+from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.kubernetes import HelmRelease, KubernetesScaler, PodMeter, Release
+from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.errors import FlobcError
-from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter
+from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter, find_metrics
 from flobc.ops.load_test.node_metrics import OpenMetrics
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
+from flobc.ops.release_kafka import reaching_kafka
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, UsageMeter
 from flobc.preparation.resolve import resolve
-from flobc.runtime.run_file import find_run_file
+from flobc.runtime.settings import find_kafka
 from flobc.text.formatting import show_count
+
+CLIENT_ID = "load"
 
 
 @dataclass(frozen=True)
@@ -38,7 +42,7 @@ class LoadTarget:
     meter: UsageMeter
     open_metrics: OpenMetrics
     ledgers: tuple[str, ...]
-    kafka: str | None
+    kafka: KafkaSettings | None
     is_new: bool
 
 
@@ -146,24 +150,19 @@ def build_local_site(root: Path, say: Say, timeout_s: float, *, is_new: bool) ->
     """Return the site for a local system."""
     plan = load_plan(root)
     scaler = LocalScaler(root, say, timeout_s)
-    return LoadTarget(scaler, ProcessMeter(root), partial(open_local_metrics, root), plan.ledgers, plan.kafka, is_new)
+    kafka = find_kafka(plan.kafka, CLIENT_ID)
+    return LoadTarget(scaler, ProcessMeter(root), partial(open_local_metrics, root), plan.ledgers, kafka, is_new)
 
 
 @contextmanager
 def open_local_metrics(root: Path, role: ScaledRole, count: int) -> Iterator[list[str]]:
     """``OpenMetrics`` for the system in ``root``."""
     nodes = [node for node in load_plan(root).list_nodes() if node[0] == role][:count]
-    files = [find_run_file(get_process(root, *node).pid_file.parent) for node in nodes]
-    addresses = [file.metrics for file in files if file is not None]
+    addresses = [address for node in nodes if (address := find_metrics(root, *node)) is not None]
     yield addresses if len(addresses) == len(nodes) else []
 
 
-LEDGER_PORT = 7000
-METRICS_PORT = 9100
-"""The ports in the chart."""
-
-
-class Release(_ExistingSystem):
+class RunningRelease(_ExistingSystem):
     """A Helm release. The load test scales its trainers and validators, and restores their original numbers afterwards.
 
     All steps are measured on its one chain. Steps with another number of validators need ``helm``. ``ledger`` and
@@ -172,45 +171,50 @@ class Release(_ExistingSystem):
 
     def __init__(
         self,
-        cluster: Cluster,
-        namespace: str,
-        release: str,
+        release: Release,
         plan: LoadPlan,
         say: Say,
         ledger: str | None = None,
         kafka: str | None = None,
         helm: HelmRelease | None = None,
     ) -> None:
-        self.name = f"release {release} in namespace {namespace}"
-        self._cluster = cluster
-        self._namespace = namespace
+        self.name = str(release)
         self._release = release
         self._plan = plan
         self._say = say
         self._ledger = ledger
         self._kafka = kafka
-        self._scaler: KubernetesScaler = KubernetesScaler(cluster, namespace, release, helm)
+        self._scaler: KubernetesScaler = KubernetesScaler(release.cluster, release.namespace, release.name, helm)
 
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
-        """Connect to a ledger of the release, and restore the numbers of nodes afterwards."""
+        """Connect to a ledger and the Kafka of the release, and restore the numbers of nodes afterwards."""
+        release = self._release
         with ExitStack() as closing:
-            ledger = self._ledger
-            if ledger is None:
-                forward = PodForward(self._cluster, self._namespace, self._release, "ledger", LEDGER_PORT)
-                ledger = closing.enter_context(forward).address
+            ledger = self._ledger or closing.enter_context(release.forward_ledgers()).address
+            kafka = closing.enter_context(self.open_kafka())
             closing.enter_context(restoring(self._scaler, self._say, self._plan.ready_timeout_s))
-            meter = PodMeter(self._cluster, self._namespace, self._release)
+            meter = PodMeter(release.cluster, release.namespace, release.name)
             ledgers = tuple(ledger.split(","))
-            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, self._kafka, is_new=False)
+            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, kafka, is_new=False)
+
+    @contextmanager
+    def open_kafka(self) -> Iterator[KafkaSettings | None]:
+        """Yield how to reach Kafka: at the given address, or else the release's own through the Kubernetes API."""
+        if self._kafka is not None:
+            yield find_kafka(self._kafka, CLIENT_ID)
+            return
+        with reaching_kafka(self._release, CLIENT_ID) as kafka:
+            if kafka is None:
+                self._say("The release has no Kafka of its own, so lost updates are not checked; give --kafka ADDRESS.")
+            yield kafka
 
     @contextmanager
     def open_metrics(self, role: ScaledRole, count: int) -> Iterator[list[str]]:
         """``OpenMetrics`` through the Kubernetes API."""
-        forward = partial(PodForward, self._cluster, self._namespace, self._release, role, METRICS_PORT)
         pods = count // self._scaler.count_nodes_per_pod(role)
         with ExitStack() as closing:
-            yield [closing.enter_context(forward(index)).address for index in range(pods)]
+            yield [closing.enter_context(self._release.forward_metrics(role, index)).address for index in range(pods)]
 
 
-Target = OwnSystem | RunningSystem | Release
+Target = OwnSystem | RunningSystem | RunningRelease

@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.chain.local_system_directory import get_server
-from flobc.cli.click_extensions import argument, bundle, command, flag, option
+from flobc.cli.click_extensions import argument, bundle, command, flag, option, stack
 from flobc.cli.output import Console
-from flobc.cli.shared_options import DIR, NAME, kafka_option, ledger_option, system_option, timeout_option
+from flobc.cli.release_location import ReleaseLocation, declare_release_options
+from flobc.cli.shared_options import DIR, kafka_option, ledger_option, system_option, timeout_option
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
 from flobc.extras import require_extras
@@ -32,25 +33,24 @@ class ScalingTarget:
     """What to scale: the directory of a system on this machine, or a Helm release."""
 
     root: Path | None
-    release: str | None
-    namespace: str
-    kubeconfig: str | None
-    context: str | None
+    release: ReleaseLocation
     chart: str | None
 
-    def find_helm(self, release: str, timeout_s: float) -> HelmRelease | None:
+    def find_helm(self, timeout_s: float) -> HelmRelease | None:
         """Return the release for ``helm upgrade``, or None without a chart."""
         from flobc.adapters.kubernetes import HelmRelease  # noqa: PLC0415 - an optional package
 
         if self.chart is None:
             return None
-        return HelmRelease(self.chart, release, self.namespace, timeout_s, self.kubeconfig, self.context)
+        given = self.release
+        return HelmRelease(
+            self.chart, given.found.name, given.found.namespace, timeout_s, given.kubeconfig, given.context
+        )
 
     def refuse_cluster_options(self, **more: str | None) -> None:
         """Check that no option for Kubernetes is given, also none of ``more``. **Raises** UsageError."""
-        given = {"namespace": self.namespace, "release": self.release, "kubeconfig": self.kubeconfig}
-        for name, value in (given | {"context": self.context, "chart": self.chart} | more).items():
-            if value not in (None, "default"):
+        for name, value in ({"release": self.release.name, "chart": self.chart} | more).items():
+            if value is not None:
                 raise UsageError(
                     f"--{name} is only for a release on Kubernetes; leave it out, or give --release NAME instead of "
                     "--dir."
@@ -58,16 +58,20 @@ class ScalingTarget:
 
 
 _TARGET = "what to scale"
-target_options = bundle(
-    "target",
-    ScalingTarget,
-    [item.name for item in fields(ScalingTarget)],
-    system_option(section=_TARGET),
-    option("--release", NAME, "a Helm release on Kubernetes", section=_TARGET),
-    option("--namespace", NAME, "its namespace", "-n", default="default", section=_TARGET),
-    option("--kubeconfig", text("a path", metavar="FILE"), "the kubeconfig file, as for kubectl", section=_TARGET),
-    option("--context", NAME, "context in the kubeconfig (default: the current one)", section=_TARGET),
-    option("--chart", text("a chart", metavar="CHART"), "its chart, to change its validators", section=_TARGET),
+target_options = stack(
+    declare_release_options("the Helm release to scale, in place of --dir"),
+    bundle(
+        "target",
+        ScalingTarget,
+        [item.name for item in fields(ScalingTarget)],
+        system_option(section=_TARGET),
+        option(
+            "--chart",
+            text("a chart", metavar="CHART"),
+            "the release's chart, to change its validators",
+            section=_TARGET,
+        ),
+    ),
 )
 
 
@@ -109,12 +113,12 @@ def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> S
         if get_server(root, "kafka").pid is None:
             raise UsageError(f"The system in {root} is not running; start it with: flobc up --dir {target.root}")
         return scaler
-    if target.release is None:
+    if target.release.name is None:
         raise UsageError("Say what to scale: --dir DIR on this machine, or --release NAME on Kubernetes.")
-    from flobc.adapters.kubernetes import KubernetesScaler, connect  # noqa: PLC0415 - an optional package
+    from flobc.adapters.kubernetes import KubernetesScaler  # noqa: PLC0415 - an optional package
 
-    cluster = connect(target.kubeconfig, target.context)
-    return KubernetesScaler(cluster, target.namespace, target.release, target.find_helm(target.release, timeout_s))
+    release = target.release.found
+    return KubernetesScaler(release.cluster, release.namespace, release.name, target.find_helm(timeout_s))
 
 
 @command("load-test", example="init --example load && flobc ops load-test load/ratio.yaml --out load-ratio")
@@ -135,8 +139,8 @@ def load_test(
 ) -> None:
     """Measure a system with each number of trainers and validators in a plan, and write a report.
 
-    `flobc docs load-tests` describes the YAML file PLAN. For a release, --ledger is the address at which
-    this machine reaches a ledger (default: through the Kubernetes API), and --kafka is required to detect lost updates.
+    `flobc docs load-tests` describes the YAML file PLAN. A release's ledgers and Kafka are reached through the
+    Kubernetes API, unless --ledger and --kafka give their addresses. An external Kafka needs --kafka.
     """
     require_extras("operator")
     from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
@@ -156,10 +160,10 @@ def open_system(
     plan: LoadPlan, target: ScalingTarget, ledger: str | None, kafka: str | None, keep: bool, console: Console
 ) -> Iterator[Target]:
     """Yield the system to measure: a release, a running system, or a new system to start. **Raises** UsageError."""
-    from flobc.ops.load_test.targets import OwnSystem, RunningSystem  # noqa: PLC0415 - optional packages
+    from flobc.ops.load_test.targets import OwnSystem, RunningRelease, RunningSystem  # noqa: PLC0415 - optional packages
 
     unread = [f"system.{name}" for name in plan.system.list_given()] + (["--keep"] if keep else [])
-    if unread and (target.root or target.release):
+    if unread and (target.root or target.release.name):
         raise UsageError(
             f"A system that exists already is measured as it is; leave out {', '.join(unread)}, or let the load test "
             "start its own system."
@@ -167,13 +171,9 @@ def open_system(
     if target.root is not None:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         yield RunningSystem(target.root, plan, console.say)
-    elif target.release is not None:
-        from flobc.adapters.kubernetes import connect  # noqa: PLC0415
-        from flobc.ops.load_test.targets import Release  # noqa: PLC0415
-
-        cluster = connect(target.kubeconfig, target.context)
-        helm = target.find_helm(target.release, plan.ready_timeout_s)
-        yield Release(cluster, target.namespace, target.release, plan, console.say, ledger, kafka, helm)
+    elif target.release.name is not None:
+        helm = target.find_helm(plan.ready_timeout_s)
+        yield RunningRelease(target.release.found, plan, console.say, ledger, kafka, helm)
     else:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         folder = Path(tempfile.mkdtemp(prefix="flobc-load-"))

@@ -101,7 +101,7 @@ def test_invalid_place(tmp_path: Path) -> None:
         ("ops scale --trainers many --dir system", "--trainers must be a whole number"),
         (
             "ops scale --trainers 3 --dir system -n flobc",
-            "--namespace is only for a release on Kubernetes",
+            "give --release NAME too",
         ),
         (
             "ops scale --trainers 2 --dir system",

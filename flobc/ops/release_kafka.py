@@ -1,0 +1,21 @@
+"""Connects to the Kafka that a Helm release brings, from outside its cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.kubernetes.release import KAFKA_PORT, Release
+from flobc.ports.http_proxy import HttpProxy
+
+
+@contextmanager
+def reaching_kafka(release: Release, client_id: str) -> Iterator[KafkaSettings | None]:
+    """Context manager: yield the settings for a client, or None if the release has no Kafka. **Raises** FlobcError."""
+    brokers = [f"{pod.name}:{KAFKA_PORT}" for pod in release.list_pods() if pod.role == "kafka"]
+    if not brokers:
+        yield None
+        return
+    with release.forward_kafka() as proxy:
+        yield KafkaSettings(",".join(brokers), client_id, proxy=HttpProxy(proxy.address))
