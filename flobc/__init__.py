@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flobc.config.run_settings import RunSettings
     from flobc.data.partitioning import split_three_ways
     from flobc.data.party_files import read_examples
-    from flobc.errors import DataError, FlobcError, UsageError, VerificationError
+    from flobc.errors import DataError, FlobcError, UsageError, VerificationError, VersionError
     from flobc.experiments.attack_search.search import AttackSearchResult, search_attacks
     from flobc.experiments.rule_check import RuleCheck, check_rule
     from flobc.frameworks.pytorch.dataset_adapters import collect_examples
@@ -139,6 +139,7 @@ __all__ = [
     "Vector",
     "VerificationError",
     "VerifyReport",
+    "VersionError",
     "__version__",
     "check_rule",
     "collect_examples",

@@ -13,6 +13,7 @@
     │   ├── MissingExtraError   an optional package is not installed; also an ImportError
     │   ├── ParameterError      the value of one parameter cannot be applied
     │   └── DataError           a file or data set is missing, unreadable or malformed
+    │       └── VersionError    intact data needs another release: exit with status 5 if it is old, 6 if it is unknown
     └── VerificationError       a chain is invalid: print height and rule, exit with status 3
         └── IncompleteError     data for a check is missing: say which, exit with status 3
 """
@@ -124,6 +125,24 @@ class ParameterError(UsageError):
 
 class DataError(UsageError):
     """A file or data set is missing, unreadable or malformed."""
+
+
+class VersionError(DataError):
+    """Data is of another release of FLoBC, which the message names. It was not checked, so it may well be intact."""
+
+    exit_code: int
+
+
+class OldVersionError(VersionError):
+    """This release no longer has the rules that the data needs."""
+
+    exit_code = 5
+
+
+class UnknownVersionError(VersionError):
+    """The data has a version that only a later release can have."""
+
+    exit_code = 6
 
 
 class LogLostError(DataError):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from flobc.chain.readers import ChainReader
-from flobc.errors import DataError, TransientError, VerificationError
+from flobc.errors import DataError, TransientError, VerificationError, VersionError
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.protocol.blocks import BLOCK_VERSION, Block, find_body_defect
 from flobc.protocol.consensus.state import (
@@ -63,6 +64,24 @@ def require_body(block: Block) -> None:
                 "CHAIN-7",
                 f"the decision on update {name} names another trainer, base or k than the update's header",
             )
+
+
+def require_blocks(reader: ChainReader) -> None:
+    """Check all that needs no rule of a round: the blocks from 1 on, the stored models, and the log's checksums.
+
+    So this works for the chains of all earlier releases (CHAIN-40). **Raises** VerificationError, DataError.
+    """
+    client = LightClient(reader.genesis)
+    heights = {reader.genesis.initial_model: 0}
+    for height in range(1, reader.height + 1):
+        block = reader.require_block(height)
+        client.accept(block.header, block.certificate)
+        require_body(block)
+        heights |= dict.fromkeys(block.header.vectors, height)
+    for digest, height in heights.items():
+        if (data := reader.encoded_model(digest)) is not None:
+            require_model_digest(reader.genesis.model, data, digest, height)
+    deque(reader.records(), maxlen=0)
 
 
 def require_template(closed: ClosedRound, stored: Block) -> None:
@@ -125,6 +144,8 @@ def damage_breaks(height: int, rule: str) -> Iterator[None]:
     """Context manager: turn a DataError into a VerificationError that names ``height`` and ``rule``."""
     try:
         yield
+    except VersionError:
+        raise
     except DataError as error:
         raise VerificationError(height, rule, str(error)) from error
 

@@ -29,7 +29,6 @@ from flobc.chain.readers.export import (
     MANIFEST,
     SECRETS,
     TESTS,
-    VERSION,
     get_block_entry,
     get_model_entry,
     get_payload_entry,
@@ -42,6 +41,7 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.optimizer_access import list_public_vectors
+from flobc.protocol.versions import describe_format
 from flobc.task_api.model_digest import compute_model_digest
 
 
@@ -159,8 +159,7 @@ def _read_entries(
     if reader.end is not None:
         yield END, [encode(reader.end)]
     manifest = {
-        "format": FORMAT,
-        "version": VERSION,
+        **describe_format(FORMAT),
         "chain": get_chain_id(reader.genesis).hex(),
         "height": reader.height,
         "head": None if head is None else compute_header_digest(head.header).hex(),

@@ -14,6 +14,7 @@ from flobc.adapters.filesystem.atomic_files import read_regular, write_atomicall
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
+from flobc.chain.run_directory import read_release
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
@@ -80,6 +81,7 @@ def load_plan(root: Path) -> SystemPlan:
     """Return a system's plan. **Raises** DataError if no system was started in ``root`` or the file is damaged."""
     from pydantic import TypeAdapter, ValidationError  # noqa: PLC0415 - takes 0.1 s, and few commands read a plan
 
+    read_release(root)  # a later format may have another plan
     try:
         plan = TypeAdapter(SystemPlan).validate_json((root / MARKER).read_bytes())
         if plan.trainers_per_process < 1:

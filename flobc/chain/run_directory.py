@@ -41,12 +41,14 @@ from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
+from flobc.protocol.genesis import Genesis, decode_genesis, validate_recorded_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, omit_agreements
+from flobc.protocol.versions import describe_format, find_release, omit_format, read_format
 from flobc.task_api.train_settings import TrainSettings, list_train_settings
 
 MARKER = "settings.json"
+_FORMAT = "flobc-run"
 TESTS = "rounds.jsonl"
 MACHINES = "machines.txt"
 SITE_NODES = "site_nodes.json"
@@ -153,7 +155,7 @@ def save_genesis_and_settings(root: Path, settings: ResolvedSettings, genesis: G
 
 def save_settings(root: Path, settings: ResolvedSettings) -> None:
     """Write the run's settings. A resumed run reads them again."""
-    data = {**settings_to_json(settings), "sources": dict(settings.sources)}
+    data = {**describe_format(_FORMAT), **settings_to_json(settings), "sources": dict(settings.sources)}
     write_atomically(root / MARKER, [json.dumps(data, indent=2, sort_keys=True).encode()])
 
 
@@ -206,13 +208,23 @@ def load_genesis(root: Path) -> Genesis:
     if not is_run_directory(root):
         raise DataError(f"There is no run in {root}; start one with: flobc run --dir {root}")
     try:
-        return decode_genesis(read_regular(root / "genesis", _MAX_TEXT_BYTES) or b"", str(root))
+        return decode_genesis(read_regular(root / "genesis", _MAX_TEXT_BYTES) or b"", str(root), read_release(root))
     except (RemoteProtocolError, OSError) as error:
         raise DataError(f"The genesis in {root} is damaged ({error}); restore it from a copy or an export.") from error
 
 
-def load_genesis_file(path: Path) -> Genesis:
-    """Return the genesis in a file. **Raises** DataError.
+def read_release(root: Path) -> str | None:
+    """Return the release that wrote a run's or a system's settings. **Raises** VersionError for a later format."""
+    try:
+        data = json.loads(read_regular(root / MARKER, _MAX_TEXT_BYTES) or b"")
+    except (OSError, ValueError, RecursionError, DataError):  # only commands that need the settings complain
+        return None
+    read_format(_FORMAT, data, str(root / MARKER))
+    return find_release(data)
+
+
+def load_genesis_file(path: Path, release: str | None = None, *, reads_earlier: bool = False) -> Genesis:
+    """Return the genesis in a file; see ``decode_genesis``. **Raises** DataError.
 
     Symbolic links are followed, because Kubernetes mounts files as links.
     """
@@ -224,7 +236,7 @@ def load_genesis_file(path: Path) -> Genesis:
     if data is None:
         raise DataError(sentence.format(path, "there is no such file"))
     try:
-        return decode_genesis(data, str(path))
+        return decode_genesis(data, str(path), release, reads_earlier=reads_earlier)
     except RemoteProtocolError as error:
         raise DataError(sentence.format(path, error)) from error
 
@@ -242,8 +254,9 @@ def settings_to_json(settings: ResolvedSettings) -> dict[str, Any]:
 def load_settings(root: Path, params: ChainParams) -> ResolvedSettings:
     """Return a run's settings. **Raises** DataError if the file is damaged."""
     path = root / MARKER
+    read_release(root)
     try:
-        return settings_from_json(json.loads(read_regular(path, _MAX_TEXT_BYTES) or b""), params)
+        return settings_from_json(omit_format(json.loads(read_regular(path, _MAX_TEXT_BYTES) or b"")), params)
     except (OSError, ValueError, TypeError, KeyError, RecursionError, UsageError) as error:
         raise DataError(f"The settings file {path} is damaged ({error}); restore it from a copy.") from error
 
@@ -333,7 +346,7 @@ def require_usable(genesis: Genesis | None, name: str) -> Genesis:
     if genesis is None:
         raise DataError(f"The ledger at {name} has no genesis; use another ledger.")
     try:
-        validate_genesis(genesis)
+        validate_recorded_genesis(genesis)
     except UsageError as error:
         raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
     return genesis

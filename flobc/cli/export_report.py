@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from flobc.chain.update_readers import describe_readers
-from flobc.cli.model_report import describe_study, show_study
+from flobc.cli.model_report import describe_study, show_study, show_writer
+from flobc.protocol.versions import describe_protocol, is_current
 from flobc.site.study_export import ExportReport
 from flobc.site.study_results import Delivery, describe_absence
 from flobc.studies.recomputing import describe_recomputed
@@ -14,7 +15,7 @@ from flobc.studies.recomputing import describe_recomputed
 
 def describe_export(report: ExportReport) -> dict[str, Any]:
     """Return the report as JSON data."""
-    return {"verified": True, "studies": list(map(_describe_delivery, report.deliveries))}
+    return {"verified": True, "release": report.release, "studies": list(map(_describe_delivery, report.deliveries))}
 
 
 def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
@@ -22,6 +23,7 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
     return {
         **describe_study(outcome.study),
         "model": delivery.model and delivery.model.hex(),
+        "protocol": outcome.study.genesis.version,
         "has_chain": delivery.has_chain,
         "height": delivery.height,
         "recomputed": {name: report.recomputed for name, report in outcome.reports.items()},
@@ -48,7 +50,16 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
         yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())
         yield from (("ignored", str(item)) for item in outcome.ignored)
     yield "page and tables", "not fully checked" if report.unchecked else "follow from these reports"
+    yield "written by", show_writer(report.release, report.deliveries[0].outcome.study.genesis.version)
     yield "not proved", "that a site's figures are true, and which code, data and noise it really used"
+
+
+def list_export_warnings(report: ExportReport) -> Iterator[str]:
+    """Yield a sentence for each part of the folder that was not checked."""
+    yield from report.unchecked
+    protocol = report.deliveries[0].outcome.study.genesis.version
+    if not is_current(protocol) and any(delivery.has_chain for delivery in report.deliveries):
+        yield f"The chain's blocks were checked, but its log was not replayed: it has {describe_protocol(protocol)}."
 
 
 def _list_absences(delivery: Delivery) -> dict[str, str]:

@@ -8,6 +8,8 @@ code  meaning
 2     the request cannot be carried out: stderr says why and what to do
 3     verification failed, or could not check everything that was requested
 4     the chain stopped, or a node broke a rule of the protocol
+5     the data is old: it needs an earlier release, which stderr names
+6     the data is of an unknown version: it needs a later release
 130   interrupted by Ctrl-C (143 by SIGTERM, 129 when the terminal closed)
 ====  ===========================================================================
 """
@@ -30,7 +32,15 @@ import click
 from click.shell_completion import shell_complete
 
 from flobc.cli.commands.registry import COMPLETION_VARIABLE, program
-from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
+from flobc.errors import (
+    FlobcError,
+    IncompleteError,
+    UsageError,
+    VerificationError,
+    VersionError,
+    describe_origin,
+    find_own_code,
+)
 from flobc.extras import explaining_missing_extras
 from flobc.text.formatting import show_text
 from flobc.user_code.plugins import ALLOW_VARIABLE, allow_rules
@@ -140,7 +150,7 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids the interpreter's error at exit
         return EXIT_BROKEN_PIPE
     except UsageError as error:
-        return complain(str(error), EXIT_USAGE)
+        return complain(str(error), error.exit_code if isinstance(error, VersionError) else EXIT_USAGE)
     except VerificationError as error:
         has_advice = isinstance(error, IncompleteError) or "restore" in str(error)
         return complain(f"{error}{'' if has_advice else RESTORE}", EXIT_VERIFICATION)

@@ -32,6 +32,8 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
         "verified": True,
         "chain": get_chain_id(report.genesis).hex(),
         "height": report.height,
+        "protocol": report.genesis.version,
+        "release": report.release,
         "study": None if report.study is None else describe_study(report.study),
         "task": report.genesis.task,
         "code": report.genesis.code.hex() or None,
@@ -64,9 +66,15 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
         yield "reconfigured", f"validators changed members or settings in block {heights}"
     yield "updates", describe_readers(report.genesis, report.reconfigurations)
     yield "privacy", _show_privacy(report)
+    yield "written by", show_writer(report.release, genesis.version)
     yield "not proved", "which code, data and noise each trainer really used"
     if report.uncertified:
         yield "not certified", _join(report.uncertified)
+
+
+def show_writer(release: str | None, protocol: int) -> str:
+    """Return which release wrote a folder. Only the protocol version is certified."""
+    return f"{f'FLoBC {release}, as the folder says' if release else 'an unnamed release'}; protocol version {protocol}"
 
 
 def list_model_warnings(report: ModelReport) -> Iterator[str]:

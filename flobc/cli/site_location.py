@@ -14,8 +14,9 @@ from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.cli.click_extensions import bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DIR
-from flobc.errors import DataError, TransientError, UsageError
+from flobc.errors import TransientError, UsageError
 from flobc.ports.sites import SiteClient
+from flobc.protocol.versions import require_current
 from flobc.site.directory import POLICY
 from flobc.site.overview import OVERVIEW, Overview, StudyView
 from flobc.site.public_files import read_overview
@@ -113,7 +114,7 @@ def find_study(overview: Overview, name: str) -> StudyView:
     if study is None:
         for other in overview.other_versions:
             if other.name == name:
-                raise DataError(f"The study {name} cannot be read, because {other}; use the release that proposed it.")
+                require_current(other.version, f"The study {name}")
         names = [study.name for study in overview.studies]
         raise UsageError(f"{overview.name} knows no study {name!r}{suggest(name, names)} See: flobc study show")
     return study

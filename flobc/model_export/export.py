@@ -26,7 +26,7 @@ from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, UsageError
 from flobc.frameworks.tensor_files import compare_tensors
 from flobc.model_export.card import NO_TEST_SET, build_card
-from flobc.model_export.folder import BLOCKS, GENESIS, MANIFEST, VECTOR
+from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
     ABSENT,
     CONVERTED,
@@ -42,6 +42,7 @@ from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
+from flobc.protocol.versions import describe_format
 from flobc.studies.chain_study import find_study
 from flobc.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
 from flobc.task_api.task import Splits, Task, Vector
@@ -255,6 +256,7 @@ def _build_manifest(
     known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
     encoding = task.get_encoding() if task is not None and has_capability(task, ExplainedTask) else encoding
     return {
+        **describe_format(FORMAT),
         **describe_model(reader.genesis, None if block is None else block.certified_header, known),
         "how_to_check": list(HOW_TO_CHECK),
         "holds_frozen_tensors": encoding is not None if task is None else has_capability(task, ExportableTask),

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+FORMAT = "flobc-model"
 MANIFEST = "flobc.json"
 VECTOR = "flobc.vector"
 BLOCKS = "flobc.blocks"
@@ -9,6 +10,7 @@ GENESIS = "genesis"
 CHAIN = "chain.flobc.zip"
 REPORTS = "reports"
 FOLDS = "studies"
+RESULTS_MANIFEST = "flobc-results.json"
 
 
 def is_model_folder(path: Path) -> bool:
@@ -18,6 +20,6 @@ def is_model_folder(path: Path) -> bool:
 
 def is_study_folder(path: Path) -> bool:
     """Return whether ``flobc study export`` has written this folder, for a study or for a series."""
-    return any(
+    return (path / RESULTS_MANIFEST).is_file() or any(
         (each / "study.json").is_file() and not (each / GENESIS).exists() for each in (path, *path.glob(f"{FOLDS}/*"))
     )

@@ -25,18 +25,20 @@ from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import load_genesis_file, require_usable
 from flobc.chain.verification import require_chain_id
 from flobc.data.task_uri import ENCODING, format_encoding
-from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError
+from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
 from flobc.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors
-from flobc.model_export.folder import BLOCKS, GENESIS, MANIFEST, VECTOR
+from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
 from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import extend, require_quorum
-from flobc.protocol.encoding import decode, encode
+from flobc.protocol.encoding import decode, encode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
+from flobc.protocol.layouts import get_class
 from flobc.protocol.messages import Seal
 from flobc.protocol.quorum import get_quorum
+from flobc.protocol.versions import find_release, read_format
 from flobc.studies.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.studies.proof import StartedStudy, validate_configuration
 from flobc.task_api.model_digest import compute_model_digest
@@ -74,7 +76,7 @@ class History:
 
 @dataclass(frozen=True)
 class ModelReport:
-    """What a valid folder proves. The chain says nothing about the ``uncertified`` files."""
+    """What a valid folder proves. The chain says nothing about the ``uncertified`` files and the ``release``."""
 
     genesis: Genesis
     height: int
@@ -83,6 +85,7 @@ class ModelReport:
     history: History
     uncertified: tuple[str, ...]
     study: StartedStudy | None
+    release: str | None
 
     @property
     def site_table(self) -> SiteTable | None:
@@ -137,14 +140,22 @@ def hash_files(folder: Path) -> dict[str, str]:
 def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: bytes | None = None) -> ModelReport:
     """Verify an exported model's folder. Without either id, the folder's own genesis is trusted.
 
-    **Raises** VerificationError that names what is wrong or missing, and DataError if the genesis cannot be used.
+    The folder may be of any earlier release (CHAIN-40).
+
+    **Raises** VerificationError that names what is wrong or missing, VersionError if this release cannot read the
+    folder, and DataError if the genesis cannot be used.
     """
-    genesis = require_usable(load_genesis_file(folder / GENESIS), str(folder))
+    try:
+        release = _read_release(folder)
+        genesis = require_usable(load_genesis_file(folder / GENESIS, release, reads_earlier=True), str(folder))
+    except VersionError:
+        _require_genesis_digest(folder, chain_id)
+        raise
     require_chain_id(genesis, chain_id)
     height = 0
     try:
         _require_no_links(folder)
-        manifest, head, appointing = _read_manifest(folder)
+        manifest, head, appointing = _read_manifest(folder, genesis.version)
         height = 0 if head is None else head.header.height
         known = extend(genesis, get_chain_id(genesis), (), (*appointing, *filter(None, [head])))
         known = tuple(item for item in known if item.header.height < height)
@@ -157,6 +168,8 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
             _validate_consented(study, height, known, history)
         _validate_files(manifest["files"], hash_files(folder))
         _validate_model_files(folder, genesis, manifest)
+    except VersionError:
+        raise
     except (UsageError, OSError) as error:
         raise VerificationError(height, _RULE, f"{str(error).partition(';')[0]}.") from error
     if tensors is None:
@@ -169,7 +182,26 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     proof: tuple[str, ...] = (GENESIS, VECTOR, BLOCKS, STUDY, *(() if study is None else _list_study_files(study)))
     proof += tuple(list_model_files(genesis.model))
     uncertified = tuple(name for name in manifest["files"] if name not in proof and not WEIGHTS.fullmatch(name))
-    return ModelReport(genesis, height, known, tensors, history, uncertified, study)
+    return ModelReport(genesis, height, known, tensors, history, uncertified, study, release)
+
+
+def _read_release(folder: Path) -> str | None:
+    """Return the release that the manifest names. **Raises** VersionError for a later format."""
+    try:
+        manifest = json.loads((folder / MANIFEST).read_bytes())
+        read_format(FORMAT, manifest, str(folder / MANIFEST))
+    except VersionError:
+        raise
+    except (OSError, ValueError, RecursionError, DataError):  # ``_read_manifest`` reports it as damage
+        return None
+    return find_release(manifest)
+
+
+def _require_genesis_digest(folder: Path, chain_id: bytes | None) -> None:
+    """A chain id needs no layout, so it exposes a forger who claims another version. **Raises** VerificationError."""
+    path = folder / GENESIS
+    if chain_id and path.is_file() and hashlib.sha256(tagged(Genesis.__name__, path.read_bytes())).digest() != chain_id:
+        raise VerificationError(0, "CHAIN-1", f"this is not the expected chain {chain_id.hex()}; get another copy.")
 
 
 def _require_no_links(folder: Path) -> None:
@@ -204,25 +236,27 @@ def _validate_consented(study: StartedStudy, height: int, known: Reconfiguration
     validate_trainers(study, history.trained)
 
 
-def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:
+def _read_manifest(folder: Path, version: int) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:
     """Return the manifest, the model's header (None at height 0) and the reconfigurations, all unchecked."""
     try:
         manifest = json.loads((folder / MANIFEST).read_bytes())
+        read_format(FORMAT, manifest, MANIFEST)
         manifest["files"] = {**manifest["files"]}
-        known = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
+        certified = get_class(CertifiedHeader, version)
+        known = tuple(decode(certified, bytes.fromhex(item)) for item in manifest["reconfigurations"])
         if manifest["header"] is None:
             return manifest, None, known
-        header = decode(Header, bytes.fromhex(manifest["header"]))
+        header = decode(get_class(Header, version), bytes.fromhex(manifest["header"]))
         digest = compute_header_digest(header)
         seals = tuple(
-            Seal(
+            get_class(Seal, version)(
                 header.chain, bytes.fromhex(item["validator"]), header.height, digest, bytes.fromhex(item["signature"])
             )
             for item in manifest["certificate"]
         )
     except (ValueError, TypeError, KeyError, RecursionError, ProtocolError) as error:
         raise DataError(f"{MANIFEST} is damaged ({error})") from error
-    return manifest, CertifiedHeader(header, seals), known
+    return manifest, certified(header, seals), known
 
 
 def _validate_claims(manifest: Mapping[str, Any], proved: Mapping[str, Any]) -> None:
@@ -280,11 +314,12 @@ def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) 
 
 def read_folder_blocks(folder: Path) -> Iterator[Block]:
     """Yield the unchecked blocks of a model's folder. **Raises** DataError, OSError."""
+    layout = get_class(Block, load_genesis_file(folder / GENESIS, reads_earlier=True).version)
     size_bytes = (folder / BLOCKS).stat().st_size
     with (folder / BLOCKS).open("rb") as file:
         while length := file.read(_LENGTH_BYTES):
             try:
-                yield decode(Block, file.read(min(int.from_bytes(length, "big"), size_bytes)))
+                yield decode(layout, file.read(min(int.from_bytes(length, "big"), size_bytes)))
             except ProtocolError as error:
                 raise DataError(f"{BLOCKS} is damaged ({error})") from error
 
@@ -318,8 +353,6 @@ def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Recon
     height = 0 if block is None else block.header.height
     validators = genesis.validators if block is None else block.header.validators
     return {
-        "format": "flobc-model",
-        "version": 1,
         "task": genesis.task,
         "chain": get_chain_id(genesis).hex(),
         "height": height,

@@ -11,10 +11,11 @@ from collections.abc import Collection, Sequence
 from math import prod
 from typing import Literal, Protocol, TypeVar
 
-from flobc.errors import DataError, RemoteProtocolError, UsageError
+from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
+from flobc.protocol.layouts import get_class
 from flobc.protocol.parameter_fields import PPM, validate_parameters
 from flobc.protocol.params import (
     AUTO,
@@ -28,7 +29,7 @@ from flobc.protocol.params import (
     ChainParams,
 )
 from flobc.protocol.sync_schemes import get_scheme
-from flobc.protocol.versions import PROTOCOL_VERSION, has_other_version
+from flobc.protocol.versions import has_other_version, is_current, is_readable, require_current
 
 MAX_VALIDATORS = 1000
 """Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
@@ -151,23 +152,19 @@ class Genesis:
         return "metric" if self.metric is None else self.metric.name
 
 
-def decode_genesis(data: bytes, source: str) -> Genesis:
-    """Return the genesis in bytes that were read from ``source`` (CHAIN-31).
+def decode_genesis(data: bytes, source: str, release: str | None = None, *, reads_earlier: bool = False) -> Genesis:
+    """Return the genesis in bytes that were read from ``source``, which may name its ``release`` (CHAIN-31).
 
-    **Raises** DataError if it has another protocol version, and RemoteProtocolError if it is damaged.
+    With ``reads_earlier``, it may be of any earlier release. Such a chain can be read, but not run or replayed.
+
+    **Raises** VersionError if it has another protocol version, and RemoteProtocolError if it is damaged.
     """
     version = int.from_bytes(data[:2], "big")
-    try:
-        genesis = decode(Genesis, data)
-        if version == PROTOCOL_VERSION:
-            return genesis
-    except RemoteProtocolError:
-        if not has_other_version(data):
-            raise
-    raise DataError(
-        f"The chain in {source} has protocol version {version}, but this release of FLoBC has version "
-        f"{PROTOCOL_VERSION}; use the release that made the chain."
-    )
+    if reads_earlier and is_readable(version):
+        return decode(get_class(Genesis, version), data)
+    if has_other_version(data) or not is_current((genesis := decode(Genesis, data)).version):
+        require_current(version, f"The chain in {source}", release)
+    return genesis
 
 
 def get_chain_id(genesis: Genesis) -> bytes:
@@ -180,11 +177,27 @@ def validate_genesis(genesis: Genesis) -> None:
 
     **Raises** UsageError, which names the field, what was expected and what was found.
     """
-    if genesis.version != PROTOCOL_VERSION:
-        raise UsageError(
-            f"This genesis has protocol version {genesis.version}, but this program supports version "
-            f"{PROTOCOL_VERSION}; use the release that made the genesis."
-        )
+    require_current(genesis.version, "The genesis")
+    _validate_model_and_members(genesis)
+    validate_secure_aggregation(genesis.params, len(genesis.validators))
+    validate_admission(genesis.params, len(genesis.trainers))
+    validate_parameters(genesis.params)
+    validate_codec(genesis.params)
+    validate_agreements(genesis.params, "genesis")
+
+
+def validate_recorded_genesis(genesis: Genesis) -> None:
+    """Check the genesis of a chain that is only read. **Raises** UsageError.
+
+    The params of an earlier version are not judged by today's ranges. Its validators have accepted them (CHAIN-40).
+    """
+    if is_current(genesis.version):
+        validate_genesis(genesis)
+    else:
+        _validate_model_and_members(genesis)
+
+
+def _validate_model_and_members(genesis: Genesis) -> None:
     if len(genesis.code) not in (0, 32):
         raise UsageError(
             f"The digest of the task's code has {len(genesis.code)} bytes, but needs 32 or none; create a new genesis."
@@ -193,11 +206,6 @@ def validate_genesis(genesis: Genesis) -> None:
     validate_metric(genesis.metric)
     validate_keys("trainers", genesis.trainers, "genesis")
     validate_validators(genesis.validators, genesis.trainers, "genesis")
-    validate_secure_aggregation(genesis.params, len(genesis.validators))
-    validate_admission(genesis.params, len(genesis.trainers))
-    validate_parameters(genesis.params)
-    validate_codec(genesis.params)
-    validate_agreements(genesis.params, "genesis")
 
 
 def validate_agreements(params: ChainParams, where: str) -> None:

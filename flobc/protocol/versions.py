@@ -1,7 +1,33 @@
-"""The version of the protocol. A release reads only chains of its own version (CHAIN-31)."""
+"""The versions of the protocol and of files, and the answer to data of another version (CHAIN-31, CHAIN-40).
+
+A release runs only chains of its own protocol version. It reads the models, studies and sites of all earlier releases.
+"""
+
+from __future__ import annotations
+
+import re
+
+from flobc.errors import DataError, OldVersionError, UnknownVersionError
+from flobc.protocol.releases import LAYOUTS, RELEASES
+from flobc.version import __version__
 
 PROTOCOL_VERSION = 11
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
+
+FORMATS = {
+    "flobc-model": 1,
+    "flobc-results": 1,
+    "flobc-chain": 1,
+    "flobc-run": 1,
+    "flobc-backup": 1,
+    "flobc-study": 1,
+    "flobc-card": 1,
+    "flobc-federation": 1,
+    "flobc-site": 1,
+}
+"""The version of each format. Raise it when an earlier release would misread a new file, or call it damaged."""
+
+RELEASE = re.compile(r"\d{1,4}\.\d{1,4}\.\d{1,4}", re.ASCII)
 
 
 def has_other_version(data: bytes) -> bool:
@@ -10,3 +36,80 @@ def has_other_version(data: bytes) -> bool:
     Only versions up to 255 count, because other bytes are more likely no genesis at all.
     """
     return len(data) >= 2 and data[0] == 0 and data[1] not in (0, PROTOCOL_VERSION)
+
+
+def is_current(version: int) -> bool:
+    """Return whether this release runs chains of this protocol version."""
+    return version == PROTOCOL_VERSION
+
+
+def is_readable(version: int) -> bool:
+    """Return whether this release knows the layouts of this protocol version."""
+    return is_current(version) or version in LAYOUTS
+
+
+def is_unknown(version: int) -> bool:
+    """Return whether only a later release can have this protocol version."""
+    return version > PROTOCOL_VERSION
+
+
+def describe_protocol(version: int, release: str | None = None) -> str:
+    """Return "protocol version N, which ...", with the release that another version needs.
+
+    ``release`` is the one that the data names. It counts only if this release cannot know better.
+    """
+    own = f"this is FLoBC {__version__} with protocol version {PROTOCOL_VERSION}"
+    if is_unknown(version):
+        return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({own})"
+    if releases := [name for name, versions in RELEASES.items() if versions["protocol"] == version]:
+        return f"the old protocol version {version}, which needs FLoBC {releases[-1]} ({own})"
+    return f"the old protocol version {version}, which no release has, so it needs the source that wrote it ({own})"
+
+
+def require_current(version: int, subject: str, release: str | None = None) -> None:
+    """Check that ``subject``, such as "The chain in run", has this release's protocol version.
+
+    **Raises** OldVersionError, UnknownVersionError.
+    """
+    if not is_current(version):
+        error = UnknownVersionError if is_unknown(version) else OldVersionError
+        raise error(f"{subject} has {describe_protocol(version, release)}.")
+
+
+def describe_format(name: str) -> dict[str, str | int]:
+    """Return the keys with which a JSON file of this format begins. Nobody signs them."""
+    return {"format": name, "version": FORMATS[name], "release": __version__}
+
+
+def read_format(name: str, data: object, source: str) -> int:
+    """Return the version of a file's JSON data. It is 1 if the data states none. ``source`` names the file.
+
+    **Raises** UnknownVersionError for a later version, and DataError if the keys cannot be those of any release.
+    """
+    keys = data if isinstance(data, dict) else {}
+    version = keys.get("version", 1)
+    if keys.get("format", name) != name or type(version) is not int or not 0 < version < 2**16:
+        raise DataError(f"{source} does not have the format {name}")
+    if version > FORMATS[name]:
+        raise UnknownVersionError(
+            f"{source} has version {version} of the format {name}, which is unknown and needs "
+            f"{_name_later(find_release(keys))} (this is FLoBC {__version__} with version {FORMATS[name]})."
+        )
+    return version
+
+
+def omit_format(data: object) -> object:
+    """Return a file's JSON data without the keys of ``describe_format``."""
+    if not isinstance(data, dict):
+        return data
+    return {key: value for key, value in data.items() if key not in ("format", "version", "release")}
+
+
+def find_release(data: object) -> str | None:
+    """Return the release that a file's JSON data names as its writer, or None."""
+    release = data.get("release") if isinstance(data, dict) else None
+    return release if isinstance(release, str) and RELEASE.fullmatch(release) else None
+
+
+def _name_later(release: str | None) -> str:
+    return "a later release" if release is None or release in (*RELEASES, __version__) else f"FLoBC {release} or later"

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
+from flobc.protocol.versions import FORMATS
+from flobc.report.earlier_wording import restore_wording
 from flobc.results.results import Results, SiteResult
 
 if TYPE_CHECKING:
@@ -92,13 +94,15 @@ def summarise_results(results: Results) -> list[tuple[str, str]]:
     return [*lines, ("caution", cautions)] if cautions else lines
 
 
-def check_results(results: Results, folder: Path) -> list[str]:
+def check_results(results: Results, folder: Path, version: int = FORMATS["flobc-results"]) -> list[str]:
     """Check that the page and the tables in a folder are those of these results. Return what could not be checked.
+
+    ``version`` is that of the folder's format, which decides the wording.
 
     **Raises** DataError if a file is missing or differs, or if there is a further table.
     """
     try:
-        expected = render_results(results)
+        expected = {name: restore_wording(content, version) for name, content in render_results(results).items()}
     except MissingExtraError as error:
         return [f"{PAGE} and its tables were not compared with the reports. {error}"]
     found = {name: _read(folder, name, len(content) + _PLOTS_BYTES) for name, content in expected.items()}
@@ -126,10 +130,7 @@ def _read(folder: Path, name: str, most_bytes: int) -> bytes:
 def _require_equal(found: Mapping[str, bytes], expected: Mapping[str, bytes], folder: Path) -> None:
     for name, content in expected.items():
         if found[name] != content:
-            raise DataError(
-                f"{folder / name} differs from what the sites' figures give. It was changed, or another release of "
-                "FLoBC wrote it; export the study again."
-            )
+            raise DataError(f"{folder / name} differs from what the sites' figures give; export the study again.")
     for path in sorted((folder / TABLES).glob("*.csv")):
         if f"{TABLES}/{path.name}" not in expected:
             raise DataError(f"{path} does not follow from the sites' figures; move it out of the folder.")

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from pydantic.fields import FieldInfo
 
-from flobc.errors import FlobcError, LogLostError, UsageError, describe_origin, find_own_code
+from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
 from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.report.machine_info import describe_machine
@@ -85,7 +85,7 @@ def run_service(
         return 0
     except FlobcError as error:
         print(f"{program}: {error}", file=sys.stderr, flush=True)
-        return _get_exit_code(error)
+        return get_exit_code(error)
     except Exception as error:
         if find_own_code(error) is None:  # a bug in flobc: show the traceback
             raise
@@ -95,7 +95,10 @@ def run_service(
     return 0
 
 
-def _get_exit_code(error: FlobcError) -> int:
+def get_exit_code(error: FlobcError) -> int:
+    """Return the exit code of a service that ends with this error."""
+    if isinstance(error, VersionError):
+        return error.exit_code
     return EXIT_USAGE if isinstance(error, UsageError) else EXIT_STOPPED
 
 
@@ -161,7 +164,7 @@ def _limit_drain(program: str, loop: EventLoop, has_ended: threading.Event) -> N
     if loop.failure is not None:
         logger.error("%s", loop.failure)
     logging.shutdown()
-    os._exit(0 if loop.failure is None else _get_exit_code(loop.failure))
+    os._exit(0 if loop.failure is None else get_exit_code(loop.failure))
 
 
 def describe_settings(description: str, kind: type[ProgramSettings]) -> str:

@@ -7,20 +7,28 @@ from pathlib import Path
 
 from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.site_table import SiteTable, read_site_table
-from flobc.chain.readers import open_chain
+from flobc.chain.block_checks import require_blocks
+from flobc.chain.readers import ChainReader
+from flobc.chain.readers.export import ExportReader
 from flobc.chain.verification import require_chain_id, verify_chain
 from flobc.errors import DataError, IncompleteError
 from flobc.model_export.folder import CHAIN
 from flobc.model_export.proof import verify_model
 from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.versions import is_current
 from flobc.site.directory import MODEL
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.proof import StartedStudy
 
 
+def open_result_chain(path: Path) -> closing[ChainReader]:
+    """Open the chain that a study of this or an earlier release has delivered. **Raises** DataError."""
+    return closing(ExportReader(path, reads_earlier=True))
+
+
 def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
     """Return the table of sites for the chain in a verified folder. **Raises** FlobcError."""
-    with closing(open_chain(folder / CHAIN)) as reader:
+    with open_result_chain(folder / CHAIN) as reader:
         return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
 
 
@@ -31,9 +39,12 @@ def verify_result(study: StartedStudy, folder: Path) -> bytes:
         height = verify_model(folder / MODEL, chain, study.start.federation).height
     except IncompleteError as error:  # all else holds, but a library has converted the tensors; flobc verify says so
         height = error.height
-    with closing(open_chain(folder / CHAIN)) as reader:
+    with open_result_chain(folder / CHAIN) as reader:
         require_chain_id(reader.genesis, chain)
-        verify_chain(reader, full=False)
+        if is_current(study.genesis.version):
+            verify_chain(reader, full=False)
+        else:
+            require_blocks(reader)
         if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
             raise DataError("The study's chain does not have exactly its rounds.")
         if height != (best := choose_height(reader)):

@@ -29,6 +29,7 @@ from flobc.data.party_files import new_directory, require_new
 from flobc.errors import DataError, UsageError
 from flobc.ports.sites import QUEUES
 from flobc.protocol.identity import SEED_BYTES, Identity
+from flobc.protocol.versions import is_unknown, require_current
 from flobc.studies.consent import SiteState
 from flobc.studies.documents import decode_document, encode_document, explaining, validate_names
 from flobc.studies.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
@@ -90,12 +91,23 @@ class SiteDirectory:
         """Return the policy. **Raises** UsageError that names the line."""
         return parse_policy(str(self.policy), self._read(self.policy).decode(errors="replace"))
 
-    def load_state(self, key: bytes, federation: FederationFile) -> SiteState:
-        """Return the stored state, or that of a new site. **Raises** UsageError if it is another site's."""
+    def read_state(self) -> SiteState | None:
+        """Return the state that this or an earlier release has stored, or None for a new site.
+
+        **Raises** UnknownVersionError if only a later release can continue it, and DataError if it is damaged.
+        """
         if not self._state.exists():
-            return SiteState(key, federation)
+            return None
         with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
             state = decode_document(SiteState, self._read(self._state), str(self._state))
+        for item in state.participations:
+            if is_unknown(item.protocol):
+                require_current(item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}")
+        return state
+
+    def load_state(self, key: bytes, federation: FederationFile) -> SiteState:
+        """Return the stored state, or that of a new site. **Raises** UsageError if it is another site's."""
+        state = self.read_state() or SiteState(key, federation)
         if (state.key, state.federation.id) != (key, federation.id):
             raise UsageError(f"{self._state} is of another key or federation; give each site a directory of its own.")
         return state
@@ -181,4 +193,4 @@ def load_document(cls: type[T], path: Path) -> T:
     except OSError as error:
         raise DataError(f"Cannot read {path}: {error.strerror}; check the path and its permissions.") from error
     with explaining(f"{path.name} is no {'card' if cls is Card else 'federation file'}", "ask its author for a copy"):
-        return decode_document(cls, data, "it")
+        return decode_document(cls, data, path.name)

@@ -8,6 +8,7 @@ from pathlib import Path
 from flobc.ops.doctor import CheckResult
 from flobc.site.dataset_sizes import compare_with_data
 from flobc.site.overview import Overview, StudyView
+from flobc.studies.presence import MemberPresence
 
 
 def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> Iterator[CheckResult]:
@@ -29,6 +30,8 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
     if overview.changes:
         yield CheckResult("warning", "members", "a change waits for approvals.", "flobc federation show")
     yield from _examine_members(overview)
+    for other in overview.other_versions:
+        yield CheckResult("warning", f"study {other.name}", f"gets no answer from this site, because {other}.")
     for study in overview.studies:
         if offline := overview.describe_offline(study):
             yield CheckResult("warning", f"study {study.name}", offline)
@@ -36,14 +39,24 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
 
 
 def _examine_members(overview: Overview) -> Iterator[CheckResult]:
-    own = overview.get_presence(overview.name).software
+    own = overview.get_presence(overview.name)
     for name, member in overview.members.items():
         if member.state == "offline":
             yield CheckResult("warning", "members", f"{name} is {member}; tell its operator.")
-        elif member.state == "online" and member.software != own:
-            yield CheckResult("warning", "members", f"{name} runs FLoBC {member.software}, and this site {own}.")
+        elif member.state == "online" and (member.software, member.protocol) != (own.software, own.protocol):
+            yield CheckResult("warning", "members", _compare_releases(name, member, own))
     if online := [name for name, member in overview.members.items() if member.state == "online"]:
         yield CheckResult("ok", "members", f"{len(online)} of {len(overview.members)} online: {', '.join(online)}")
+
+
+def _compare_releases(name: str, member: MemberPresence, own: MemberPresence) -> str:
+    sentence = f"{name} runs FLoBC {member.software}, and this site {own.software}."
+    if member.protocol == own.protocol:
+        return sentence
+    return (
+        f"{sentence} They share no new study until both have one protocol version ({member.protocol} and "
+        f"{own.protocol} now); see `flobc docs upgrades`."
+    )
 
 
 def _examine_study(overview: Overview, study: StudyView) -> Iterator[CheckResult]:

@@ -13,6 +13,7 @@ from flobc.analysis.site_table import SiteTable
 from flobc.data.disclosure import FEWEST_PERSONS
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.versions import PROTOCOL_VERSION, is_readable
 from flobc.results.figures import SiteFigures
 from flobc.site.study_folder import Progress
 from flobc.studies.board import Board, BoardStudy
@@ -32,6 +33,7 @@ from flobc.studies.presence import MemberPresence
 from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import Kind, OtherVersion
+from flobc.version import __version__
 
 OVERVIEW = "overview.json"
 PROPOSALS = "proposals"
@@ -98,6 +100,7 @@ class StudyView(_Model):
         reported: The sites whose reports this site has.
         awaited: The sites that may still report.
         ignored: Sentences about the reports that have no effect.
+        protocol: Its protocol version.
     """
 
     digest: bytes
@@ -125,6 +128,7 @@ class StudyView(_Model):
     reported: tuple[str, ...] = ()
     awaited: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
+    protocol: int = PROTOCOL_VERSION
 
     @property
     def has_changed_data(self) -> bool:
@@ -160,6 +164,7 @@ class Overview(_Model):
     """What a site knows.
 
     Attributes:
+        release: The site's release of FLoBC. Commands of another release may be unable to read the rest.
         time_s: When the site wrote this, in seconds since 1970, or 0 after it has stopped.
         has_board: Whether the site has read the board to its end.
         members: Who is online, by name.
@@ -170,6 +175,7 @@ class Overview(_Model):
         problems: Sentences about all that the site's operator must fix.
     """
 
+    release: str = __version__
     name: str
     key: bytes
     time_s: int
@@ -205,6 +211,8 @@ class Overview(_Model):
         if name == self.name or not (study.stage == "proposed" or name in study.awaited):
             return str(answer)
         presence = self.get_presence(name)
+        if presence.state == "online" and presence.protocol not in (None, study.protocol):
+            return f"{answer} (it runs {presence.describe_release()}, but the study needs version {study.protocol})"
         return f"{answer} ({'not known to be online' if presence.state == 'unknown' else presence})"
 
     def describe_offline(self, study: StudyView) -> str:
@@ -270,15 +278,16 @@ def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[P
     studies = {study.id: BoardStudy(study) for study in own if study.id not in board.studies} | dict(board.studies)
     for item in state.participations:
         is_hidden = item.study not in studies or studies[item.study].started is None
-        if item.proof is not None and is_hidden and not item.other_version:
+        if item.proof is not None and is_hidden and item.has_readable_proof:
             started = read_proof(item.proof)
             studies[item.study] = BoardStudy(started.proposed, started=started)
     return [_describe_study(site, state, study) for study in studies.values()]
 
 
 def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, ...]:
-    """Return the studies of other protocol versions that the site or the board knows (STUDY-16)."""
-    own = {item.study: other for item in state.participations if (other := item.other_version)}
+    """Return the studies that the site or the board knows, but this release cannot read (STUDY-16)."""
+    unreadable = (item for item in state.participations if not is_readable(item.protocol))
+    own = {item.study: OtherVersion(item.name, item.protocol) for item in unreadable}
     return tuple({**own, **board.other_versions}.values())
 
 
@@ -308,6 +317,7 @@ def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyVie
         is_reviewed=bool(own and own.approved_code),
         kind=proposal.kind,
         series=proposal.series,
+        protocol=proposal.genesis.version,
         check=_describe_check(site, proposed, is_waiting=is_waiting),
         trainers=study.started.trainers if study.started else proposal.trainers,
     )

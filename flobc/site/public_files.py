@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from pydantic import ValidationError
@@ -11,6 +13,7 @@ from flobc.data.task_uri import is_inside
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.sites import SiteClient
 from flobc.protocol.encoding import decode
+from flobc.protocol.versions import find_release
 from flobc.site.directory import RESULTS
 from flobc.site.overview import OUTCOMES, OVERVIEW, PROPOSALS, Overview, StudyView
 from flobc.studies.proposals import ProposedStudy, read_proposal
@@ -26,7 +29,10 @@ def read_overview(client: SiteClient) -> Overview:
     try:
         overview = Overview.model_validate_json(data)
     except ValidationError as error:
-        raise DataError(f"The site's {OVERVIEW} cannot be read; use the same version of FLoBC as the site.") from error
+        needed = "the same release"
+        with suppress(ValueError, RecursionError):
+            needed = find_release(json.loads(data)) or needed
+        raise DataError(f"The site's {OVERVIEW} cannot be read; use FLoBC as the site does ({needed}).") from error
     if client.has_ended() or not overview.is_running(int(time.time())):
         return overview.model_copy(update={"time_s": 0, "members": {}})
     return overview

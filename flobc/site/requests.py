@@ -8,8 +8,9 @@ from typing import Any
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError
 from flobc.ports.sites import Queue
 from flobc.protocol.encoding import Digest, decode, encode
+from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.federation import FederationVersion
-from flobc.studies.records import Proposal, Stop
+from flobc.studies.records import Proposal, Stop, find_protocol
 
 
 @dataclass(frozen=True)
@@ -101,6 +102,9 @@ def decode_request(queue: Queue, data: bytes) -> Request:
     kind = next((kind for kind in _KINDS[queue] if kind.__name__.encode() == name), None)
     if kind is None:
         raise DataError(f"the queue {queue} takes no such request")
+    version = find_protocol(body) if kind is Proposal else None
+    if version is not None and not is_current(version):
+        raise DataError(f"the proposal has {describe_protocol(version)}; propose it with the site's release")
     try:
         request: Request = decode(kind, body)
     except RemoteProtocolError as error:

@@ -26,6 +26,7 @@ from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.params import PICO, ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.versions import is_current
 from flobc.results.figures import SiteFigures
 from flobc.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.site.overview import DatasetView, Overview, StudyView
@@ -118,6 +119,8 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     yield "purpose", proposal.purpose
     yield "digest", view.digest.hex()
     yield "stage", view.describe_stage() + (view.reason and f", because {view.reason}")
+    if not is_current(view.protocol):
+        yield "version", f"the old protocol version {view.protocol}; this release shows the study, but cannot run it"
     if view.stage == "proposed":
         deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"

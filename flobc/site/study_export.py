@@ -6,6 +6,7 @@
     reports/SITE.json         signed by that site          model/              the model, with its own proof
     statuses/SITE.json        signed by that site          chain.flobc.zip     the blocks and their log
     stop/SITE.json            signed by the proposer       ignored.json        unsigned: reports without effect
+    flobc-results.json        unsigned: format and release
 
 The folder of a series has its own page, and such a folder for each of its studies in ``studies``.
 """
@@ -20,10 +21,11 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.readers.base import STUDY
-from flobc.errors import DataError, LocalProtocolError, UsageError, VerificationError
-from flobc.model_export.folder import CHAIN, FOLDS, REPORTS
+from flobc.errors import DataError, LocalProtocolError, UsageError, VerificationError, VersionError
+from flobc.model_export.folder import CHAIN, FOLDS, REPORTS, RESULTS_MANIFEST
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.versions import describe_format, find_release, read_format
 from flobc.report.results_page import PAGE, check_results, write_page
 from flobc.results.results import Results
 from flobc.site.audit_log import describe_body
@@ -37,6 +39,7 @@ from flobc.studies.records import BoardRecord, Report, Status, Stop, decode_body
 from flobc.studies.reports import IgnoredReport, Outcome, OutcomeProof, read_outcome
 
 _FOLDERS: dict[str, type[Report | Status | Stop]] = {REPORTS: Report, "statuses": Status, "stop": Stop}
+_FORMAT = "flobc-results"
 _IGNORED = "ignored.json"
 _RULE = "STUDY-21"
 
@@ -48,11 +51,15 @@ class _Ignored:
 
 @dataclass(frozen=True)
 class ExportReport:
-    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the rest."""
+    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the page.
+
+    ``release`` is the one that the folder names as its writer.
+    """
 
     deliveries: tuple[Delivery, ...]
     results: Results
     unchecked: tuple[str, ...]
+    release: str | None
 
 
 def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
@@ -70,26 +77,47 @@ def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
     if proof.ignored:
         (folder / _IGNORED).write_bytes(encode_document(_Ignored(proof.ignored)))
     delivery = read_delivery(outcome, folder / CHAIN if (folder / CHAIN).exists() else None)
-    write_page(build_results(delivery), folder)
+    write_results(build_results(delivery), folder)
     return delivery
+
+
+def write_results(results: Results, folder: Path) -> None:
+    """Write the page and its tables, and the manifest that says which wording they have. **Raises** OSError."""
+    write_page(results, folder)
+    (folder / RESULTS_MANIFEST).write_text(json.dumps(describe_format(_FORMAT), indent=2) + "\n")
+
+
+def _read_manifest(folder: Path) -> tuple[int, str | None]:
+    """Return the version of a folder's format, and its release. **Raises** DataError, OSError."""
+    path = folder / RESULTS_MANIFEST
+    try:
+        data = json.loads(path.read_bytes()) if path.exists() else None
+    except (ValueError, RecursionError) as error:
+        raise DataError(f"{RESULTS_MANIFEST} is damaged") from error
+    return read_format(_FORMAT, data, str(path)), find_release(data)
 
 
 def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportReport:
     """Verify the folder of a study or a series. Without an id, its own federation is trusted.
 
-    **Raises** VerificationError that names what is wrong.
+    The folder may be of any earlier release (CHAIN-40).
+
+    **Raises** VerificationError that names what is wrong, and VersionError if this release cannot read the folder.
     """
     try:
         if (folder / STUDY).exists():
             return _verify_study(folder, federation_id)
+        version, release = _read_manifest(folder)
         require(
             not any((folder / name).exists() for name in (MODEL, CHAIN, REPORTS)), "a series has no files of one study"
         )
         folds = [_verify_study(each, federation_id) for each in sorted((folder / FOLDS).glob("[!.]*"))]
         deliveries = tuple(fold.deliveries[0] for fold in folds)
         results = build_series_results(deliveries)
-        unchecked = (*check_results(results, folder), *(each for fold in folds for each in fold.unchecked))
-        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)))
+        unchecked = (*check_results(results, folder, version), *(each for fold in folds for each in fold.unchecked))
+        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release)
+    except VersionError:
+        raise
     except (UsageError, OSError) as error:
         raise ExportError(f"{str(error).partition(';')[0].removesuffix('.')}.") from error
 
@@ -107,6 +135,8 @@ def read_export_annotations(folder: Path, genesis: Genesis) -> Annotations:
     try:
         outcome = _read_outcome(folder, None)
         require(outcome.study.genesis == genesis, "its chain is of another study")
+    except VersionError:
+        raise
     except (UsageError, OSError) as error:
         problem = str(error).partition(";")[0].removesuffix(".")
         raise DataError(f"{folder} is no valid folder of a study ({problem}); export the study again.") from error
@@ -131,12 +161,13 @@ def _read_outcome(folder: Path, federation_id: bytes | None) -> Outcome:
 
 
 def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
+    version, release = _read_manifest(folder)
     outcome = _read_outcome(folder, federation_id)
     if has_chain := (folder / CHAIN).exists() or (folder / MODEL).exists():
         verify_result(outcome.study, folder)
     delivery = read_delivery(outcome, folder / CHAIN if has_chain else None)
     results = build_results(delivery)
-    return ExportReport((delivery,), results, tuple(check_results(results, folder)))
+    return ExportReport((delivery,), results, tuple(check_results(results, folder, version)), release)
 
 
 def _format_record(cls: type[Report | Status | Stop], record: BoardRecord) -> bytes:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from flobc.analysis.delivered_model import choose_height
-from flobc.chain.readers import open_chain
 from flobc.data.table_encoding import read_encoding
 from flobc.errors import DataError
 from flobc.protocol.genesis import get_chain_id
@@ -23,6 +21,7 @@ from flobc.results.methods import (
     describe_training,
 )
 from flobc.results.results import Results, SiteResult
+from flobc.site.delivered_files import open_result_chain
 from flobc.studies.chain_study import build_annotations
 from flobc.studies.documents import require
 from flobc.studies.recomputing import describe_recomputed
@@ -72,7 +71,7 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
         settings = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
         return Delivery(_ignore_others(outcome, model), model, settings, settings)
-    with closing(open_chain(chain)) as reader:
+    with open_result_chain(chain) as reader:
         height = choose_height(reader)
         model = reader.require_block(height).header.model if height else study.genesis.initial_model
         settings = tuple(describe_last_settings(reader))

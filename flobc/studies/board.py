@@ -28,6 +28,7 @@ from flobc.studies.records import (
     Stop,
     decode_body,
     find_other_version,
+    get_layout,
     verify_record,
 )
 from flobc.studies.reports import (
@@ -42,7 +43,8 @@ from flobc.studies.reports import (
 MAX_OPEN_PROPOSALS = 8
 """So many proposals of one member may wait for answers. Their list still fits on a steward's screen."""
 
-Defect = Literal["oversized", "malformed", "forged", "replayed", "invalid"]
+Defect = Literal["oversized", "malformed", "forged", "replayed", "invalid", "unknown"]
+"""Why a record has no effect. A member has signed an ``unknown`` one, whose kind only a later release can have."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +75,7 @@ class Board:
 
     Attributes:
         studies: The studies by id, oldest first.
-        other_versions: The studies of other protocol versions by id. Answers to them have no effect (STUDY-16).
+        other_versions: The studies that this release cannot read, by id. Answers to them have no effect (STUDY-16).
         approvals: The next version that each member approves, by site key.
         seen: The digests of the accepted records.
         ignored: How many records had each defect.
@@ -119,7 +121,7 @@ def apply_record(board: Board, data: bytes) -> Board:
         if record.digest in board.seen:
             return _ignore(board, "replayed", "the board already has the record")
         if record.kind not in (*_KINDS, Report.__name__):
-            return _ignore(board, "malformed", "the record is of an unknown kind")
+            return _ignore(board, "unknown", "the record is of a kind that this release does not know")
         after = _apply_body(board, record)
     except IgnoredReportError as error:
         return _ignore(_name_report(board, record, error.defect), "invalid", str(error))
@@ -153,11 +155,19 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
         validate_names(other.name)
         return replace(board, other_versions={**board.other_versions, record.digest: other})
     if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
-        return board
+        return _note_consent(board, record) if record.kind == Consent.__name__ else board
     if record.kind == Report.__name__:
         return _apply_report(board, record)
     cls, apply = _KINDS[record.kind]
-    return apply(board, record, decode(cls, record.body))
+    return apply(board, record, decode(get_layout(cls, record), record.body))
+
+
+def _note_consent(board: Board, record: BoardRecord) -> Board:
+    """Note who consented to a study that this release cannot read, because it may have cost privacy (STUDY-10)."""
+    other = board.other_versions[record.study]
+    names = {card.name for version in board.federation.versions if (card := version.find_card(record.site))}
+    other = replace(other, consented=tuple(sorted({*other.consented, *names})))
+    return replace(board, other_versions={**board.other_versions, record.study: other})
 
 
 def _name_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Board:

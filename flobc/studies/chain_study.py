@@ -8,7 +8,7 @@ from pathlib import Path
 from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes, StudySummary, find_annotations
 from flobc.chain.readers import ChainReader
-from flobc.errors import DataError, UsageError, VerificationError
+from flobc.errors import DataError, UsageError, VerificationError, VersionError
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import short_id
 from flobc.studies.documents import decode_document, require
@@ -23,8 +23,10 @@ def read_study(proof: bytes, genesis: Genesis, source: str, federation_id: bytes
     **Raises** DataError unless the proof leads to this genesis.
     """
     try:
-        study = read_proof(decode_document(StudyProof, proof, "it"), federation_id)
+        study = read_proof(decode_document(StudyProof, proof, "its file"), federation_id)
         require(study.genesis == genesis, "its consents are for another chain")
+    except VersionError:
+        raise
     except UsageError as error:
         problem = str(error).partition(";")[0].removesuffix(".")
         raise DataError(

@@ -15,14 +15,15 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from itertools import count
 from math import fsum, inf, sqrt
-from typing import Literal
+from typing import ClassVar, Literal
 
 from flobc.errors import DataError
 from flobc.privacy.accountant import compute_epsilon, count_affordable, get_epsilon
-from flobc.protocol.encoding import U32, U64, Digest, Key, tagged
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, tagged
 from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
+from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_readable, is_unknown
 from flobc.studies.board import Board, BoardStudy
 from flobc.studies.checks import WITHOUT_VALUES, Check
 from flobc.studies.disclosure import CohortSummary, Exposure, describe_cohort, describe_misfit, may_validate
@@ -34,11 +35,9 @@ from flobc.studies.proposals import ProposedStudy
 from flobc.studies.records import (
     BoardRecord,
     Consent,
-    OtherVersion,
     Report,
     Status,
     decode_body,
-    find_other_version,
     sign_record,
 )
 
@@ -73,6 +72,7 @@ class Participation:
         cohort: The patients in the study.
         exposure: What the model that the site measures has seen of them.
         report: What the site publishes at the end.
+        protocol: The study's protocol version.
     """
 
     study: Digest
@@ -93,6 +93,7 @@ class Participation:
     cohort: CohortSummary = field(default_factory=CohortSummary)
     exposure: Exposure = Exposure()
     report: Report | None = None
+    protocol: U16 = PROTOCOL_VERSION
 
     @property
     def is_exact(self) -> bool:
@@ -100,9 +101,9 @@ class Participation:
         return self.is_scored_on or not self.noise
 
     @property
-    def other_version(self) -> OtherVersion | None:
-        """None unless the study has started here under another protocol version, so that ``proof`` is unreadable."""
-        return None if self.proof is None else find_other_version(self.proof.proposal)
+    def has_readable_proof(self) -> bool:
+        """Whether the study has started here, in a protocol version whose layouts this release has."""
+        return self.proof is not None and is_readable(self.protocol)
 
 
 @dataclass(frozen=True)
@@ -126,6 +127,8 @@ class SiteState:
         approved: The approvals that wait for their check or their turn.
         pauses: By data set, the study whose check has ended its standing consent. See ``find_pause``.
     """
+
+    FORMAT: ClassVar[str] = "flobc-site"
 
     key: Key
     federation: FederationFile
@@ -188,6 +191,8 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
     """Return why not even a steward can approve the study, or None. The site publishes this reason."""
     name = study.proposal.dataset
     dataset = site.policy.datasets.get(name)
+    if not is_current(study.proposal.genesis.version):
+        return _describe_old(study.proposal.genesis.version)
     if dataset is None:
         return f"the site has no data set {name}"
     if study.proposal.files and not site.runs_code:
@@ -211,11 +216,22 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
 
 def has_forgotten(state: SiteState, board: Board) -> bool:
     """Return whether the board has a consent of this site that its state lacks, even under a former key."""
-    return any(_list_forgotten(state, board))
+    return any(_list_forgotten(state, board)) or find_unknown_consent(state, board) is not None
+
+
+def find_unknown_consent(state: SiteState, board: Board) -> str | None:
+    """Return why only a later release can restore the site's account, or None."""
+    names = _list_own_names(state, board)
+    for other in board.other_versions.values():
+        if is_unknown(other.version) and names.intersection(other.consented):
+            return f"the site has consented to {other.name}, but {other}"
+    return None
 
 
 def find_obstacle(site: Site, state: SiteState, board: Board, *, needs_slot: bool = True) -> str | None:
     """Return why the site cannot consent at present, or None."""
+    if problem := find_unknown_consent(state, board):
+        return problem
     if has_forgotten(state, board):
         return "the board has consents of this site that its account lacks, so a steward must restore the account"
     if needs_slot and len(_list_slots(state.participations)) >= site.policy.slots:
@@ -238,8 +254,8 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     if board.federation.versions[: len(known)] == known:
         state = replace(state, federation=board.federation)
     for item in state.participations:
-        if item.end is None and (other := item.other_version or board.other_versions.get(item.study)):
-            state = _set(state, _end(item, Status(item.study, "failed", str(other))))
+        if item.end is None and not is_current(item.protocol):
+            state = _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
         elif item.proof is None and item.end is None:
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
         elif item.end is None and (listed := board.studies.get(item.study)) and listed.stop:
@@ -270,7 +286,8 @@ def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> lis
             not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s)
         )
     ]
-    running = (item for item in state.participations if item.proof and not item.end and item.study in board.studies)
+    current = (item for item in state.participations if is_current(item.protocol))
+    running = (item for item in current if item.proof and not item.end and item.study in board.studies)
     again = [
         board.studies[item.study].proposed for item in running if state.find_approval(item.study) or not item.has_chain
     ]
@@ -546,7 +563,11 @@ def _reserve(study: ProposedStudy, name: str) -> Participation:
     updates = proposal.rounds if name in proposal.trainers else 0
     expires_s = min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1)
     item = Participation(study.id, proposal.name, proposal.dataset, noise, updates, expires_s)
-    return replace(item, is_scored_on=not updates, has_chain=bool(proposal.rounds))
+    return replace(item, is_scored_on=not updates, has_chain=bool(proposal.rounds), protocol=proposal.genesis.version)
+
+
+def _describe_old(protocol: int) -> str:
+    return f"the study has {describe_protocol(protocol)}"
 
 
 def _build_participation(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> Participation:
@@ -617,10 +638,14 @@ def _get_name(state: SiteState, study: ProposedStudy) -> str:
     return study.version.get_card(state.key).name
 
 
+def _list_own_names(state: SiteState, board: Board) -> set[str]:
+    """A site that loses its disk gets a new key, but keeps its name and its patients."""
+    return {card.name for version in board.federation.versions if (card := version.find_card(state.key))}
+
+
 def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, str, Consent]]:
     known = {item.study for item in state.participations if item.consent is not None}
-    # A site that loses its disk gets a new key, but keeps its name and its patients.
-    names = {card.name for version in board.federation.versions if (card := version.find_card(state.key))}
+    names = _list_own_names(state, board)
     for study in board.studies.values():
         for name, record in study.consents.items():
             if name in names and study.proposed.id not in known:

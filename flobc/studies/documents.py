@@ -5,15 +5,16 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from functools import cache
 from typing import Any, TypeVar
 
 from pydantic import ConfigDict, TypeAdapter, ValidationError
 
-from flobc.errors import DataError, LocalProtocolError, UsageError
+from flobc.errors import DataError, LocalProtocolError, UsageError, VersionError
 from flobc.protocol.encoding import encode
+from flobc.protocol.versions import describe_format, omit_format, read_format
 
 T = TypeVar("T")
 
@@ -32,6 +33,8 @@ def explaining(failure: str, remedy: str = "") -> Iterator[None]:
     """Context manager: make a sentence of a check's problem, as "``failure``, because PROBLEM; ``remedy``."."""
     try:
         yield
+    except VersionError:  # it has its own remedy
+        raise
     except UsageError as error:
         raise DataError(f"{failure}, because {str(error).removesuffix('.')}{remedy and f'; {remedy}'}.") from error
 
@@ -48,13 +51,25 @@ def validate_text(what: str, text: str) -> None:
 
 
 def encode_document(value: Any) -> bytes:
-    """Return a dataclass as JSON, with bytes in hex. Signatures cover the canonical encoding, and not this text."""
-    return json.dumps(asdict(value), indent=2, default=bytes.hex).encode() + b"\n"
+    """Return a dataclass as JSON, with bytes in hex. Signatures cover the canonical encoding, and not this text.
+
+    If the class has a ``FORMAT``, the text begins with it, its version and this release.
+    """
+    start = describe_format(value.FORMAT) if hasattr(value, "FORMAT") else {}
+    return json.dumps(start | asdict(value), indent=2, default=bytes.hex).encode() + b"\n"
 
 
 def decode_document(cls: type[T], data: bytes, source: str) -> T:
-    """Return the unchecked dataclass in the file ``source``. **Raises** DataError if it is malformed."""
+    """Return the unchecked dataclass in the file ``source``.
+
+    **Raises** VersionError if a later release wrote it in another format, and DataError if it is malformed.
+    """
     optional: Any = cls | None
+    if name := getattr(cls, "FORMAT", None):
+        with suppress(ValueError, RecursionError):  # the reader below says where it is damaged
+            values = json.loads(data)
+            read_format(name, values, source)
+            data = json.dumps(omit_format(values)).encode()
     try:
         value: T | None = _build_adapter(optional).validate_json(data)
         if value is None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from ipaddress import ip_address
 from itertools import pairwise
+from typing import ClassVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -43,6 +44,8 @@ class Card(Signable):
     Each of the ``datasets`` is NAME, or NAME=SIZE with its number of examples. A size is only the site's own word until
     the members approve a version with this card (STUDY-15).
     """
+
+    FORMAT: ClassVar[str] = "flobc-card"
 
     name: str
     key: Key
@@ -104,6 +107,8 @@ class Change:
 @dataclass(frozen=True)
 class FederationFile:
     """All versions of a federation."""
+
+    FORMAT: ClassVar[str] = "flobc-federation"
 
     first: FederationVersion
     changes: tuple[Change, ...] = ()

@@ -14,6 +14,7 @@ from typing import Literal
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
+from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.studies.federation import FederationFile
 from flobc.studies.records import BoardRecord, Heartbeat, decode_body, sign_record, verify_record
 from flobc.studies.reports import is_release
@@ -30,16 +31,21 @@ _NONCE_BYTES = 32
 
 @dataclass(frozen=True)
 class MemberPresence:
-    """A member's ``state``, and its release of FLoBC if known. It has been offline at least ``since_s``."""
+    """A member's ``state``, and its release and ``protocol`` version if known. It is offline at least ``since_s``."""
 
     state: Literal["online", "offline", "unknown"] = "unknown"
     software: str = ""
     since_s: int | None = None
+    protocol: int | None = None
 
     def __str__(self) -> str:
         if self.since_s is None:
             return self.state
         return f"offline since at least {datetime.fromtimestamp(self.since_s, UTC):%Y-%m-%d %H:%M} UTC"
+
+    def describe_release(self) -> str:
+        """Return the member's release and protocol version, or an empty text."""
+        return self.software and f"FLoBC {self.software}, protocol version {self.protocol}"
 
 
 class Presence:
@@ -50,7 +56,7 @@ class Presence:
         self._nonces: dict[bytes, int] = {}
         self._last: dict[bytes, Heartbeat] = {}
         self._newest: dict[bytes, Heartbeat] = {}
-        self._proven: dict[bytes, tuple[int, str]] = {}
+        self._proven: dict[bytes, tuple[int, str, int | None]] = {}
         self._answered: set[bytes] = set()
         self._owes_answer = False
         self._listening_since_s = 0
@@ -98,7 +104,7 @@ class Presence:
         drawn = [self._nonces[nonce] for nonce in heartbeat.heard if nonce in self._nonces]
         was_online = self._is_online(key, now_s)
         if drawn and (not was_online or max(drawn) >= self._proven[key][0]):
-            self._proven[key] = (max(drawn), heartbeat.software)
+            self._proven[key] = (max(drawn), heartbeat.software, heartbeat.protocol)
         # A site that has just started gets an answer at once, but only one in each interval, whatever is replayed.
         if not (drawn and was_online) and key not in self._answered:
             self._answered.add(key)
@@ -112,14 +118,16 @@ class Presence:
 
     def _describe(self, key: bytes, now_s: int) -> MemberPresence:
         if key == self._identity.public_key:
-            return MemberPresence("online" if self._is_listening(now_s) else "unknown", __version__)
-        proven_s, software = self._proven.get(key, (0, ""))
+            return MemberPresence(
+                "online" if self._is_listening(now_s) else "unknown", __version__, None, PROTOCOL_VERSION
+            )
+        proven_s, software, protocol = self._proven.get(key, (0, "", None))
         if self._is_online(key, now_s):
-            return MemberPresence("online", software)
+            return MemberPresence("online", software, None, protocol)
         since_s = max(proven_s if proven_s <= now_s else 0, self._listening_since_s)
         if self._is_listening(now_s) and now_s >= since_s + OFFLINE_S:
-            return MemberPresence("offline", software, since_s)
-        return MemberPresence("unknown", software)
+            return MemberPresence("offline", software, since_s, protocol)
+        return MemberPresence("unknown", software, None, protocol)
 
 
 def _is_within(start_s: int, now_s: int, length_s: int) -> bool:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import ClassVar
 
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import Signature, encode
-from flobc.protocol.genesis import Genesis, validate_genesis, validate_keys
+from flobc.protocol.genesis import Genesis, validate_keys, validate_recorded_genesis
 from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.studies.documents import require
 from flobc.studies.federation import FederationFile, validate_federation
@@ -55,6 +56,8 @@ class StartedStudy:
 @dataclass(frozen=True)
 class StudyProof:
     """The content of ``study.json``. The Start follows from the other records, except for its signature."""
+
+    FORMAT: ClassVar[str] = "flobc-study"
 
     federation: FederationFile
     proposal: BoardRecord
@@ -112,7 +115,7 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
         validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
     )
     if study.proposal.rounds:
-        validate_genesis(genesis)
+        validate_recorded_genesis(genesis)
     return StartedStudy(study, record, consents, genesis)
 
 

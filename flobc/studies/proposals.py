@@ -13,6 +13,7 @@ from flobc.errors import PACKAGES
 from flobc.protocol.genesis import validate_genesis, validate_secure_aggregation
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import is_trust_by_evidence, omit_agreements, set_sizes
+from flobc.protocol.versions import is_current
 from flobc.studies.documents import require, validate_names, validate_text
 from flobc.studies.federation import FederationFile, FederationVersion
 from flobc.studies.records import BoardRecord, Proposal, decode_body, verify_record
@@ -84,10 +85,13 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     validate_names(proposal.name, proposal.dataset, *proposal.sites)
     validate_text("the purpose", proposal.purpose)
     _validate_sites(proposal, version)
-    _validate_agreements(proposal)
-    _validate_rules(proposal, version)
     _validate_files(proposal)
-    _validate_task(proposal)
+    genesis = proposal.genesis
+    validate_text("the genesis", genesis.name + genesis.task + genesis.training)
+    if is_current(genesis.version):  # the sites that consented to an earlier one have judged it by its own rules
+        _validate_agreements(proposal)
+        _validate_rules(proposal, version)
+        _validate_task(proposal)
     _validate_design(proposal)
     return ProposedStudy(record, proposal, version)
 
@@ -158,7 +162,6 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     # Any number of validators between these two may start the study.
     for validators in (proposal.min_validators, len(proposal.trainers)):
         validate_secure_aggregation(params, validators)
-    validate_text("the genesis", genesis.name + genesis.task + genesis.training)
     training = decode_train_settings(genesis.training)
     is_one_step = (training.optimizer, training.steps) == ("sgd", 1)
     require(is_one_step or not params.privacy.noise, "a study with differential privacy takes one step of sgd a round")

@@ -12,7 +12,15 @@ from flobc.errors import DataError, RemoteProtocolError
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, find_end, tagged
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, verify_signature
-from flobc.protocol.versions import PROTOCOL_VERSION, has_other_version
+from flobc.protocol.layouts import get_class
+from flobc.protocol.versions import (
+    PROTOCOL_VERSION,
+    describe_protocol,
+    has_other_version,
+    is_current,
+    is_readable,
+    require_current,
+)
 from flobc.studies.documents import require
 from flobc.studies.federation import UNSIGNED, Change
 
@@ -26,7 +34,11 @@ Gap = Literal["", "privacy", "task", "failure"]
 
 @dataclass(frozen=True)
 class BoardRecord(Signable):
-    """An encoded ``body`` of the class ``kind``, which a site has signed for one federation."""
+    """An encoded ``body`` of the class ``kind``, which a site has signed for one federation.
+
+    The kind is the version of the body's format: another layout needs another kind. Only a Proposal follows the
+    protocol version in its genesis (STUDY-16).
+    """
 
     federation: Digest
     site: Key
@@ -193,15 +205,16 @@ class Report:
 
 @dataclass(frozen=True)
 class Heartbeat:
-    """A site runs the release ``software``, and has ``heard`` these nonces. It has a topic of its own (STUDY-24).
+    """A site runs the release ``software`` with the version ``protocol``, and has ``heard`` these nonces (STUDY-24).
 
-    ``time_s`` only orders the heartbeats of one site.
+    Heartbeats have a topic of their own. ``time_s`` only orders those of one site.
     """
 
     nonce: Digest
     time_s: U64
     software: str
     heard: tuple[Digest, ...]
+    protocol: U16 = PROTOCOL_VERSION
 
 
 RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change | Heartbeat
@@ -231,34 +244,58 @@ def verify_record(record: BoardRecord, federation: bytes) -> bool:
 
 @dataclass(frozen=True)
 class OtherVersion:
-    """What can be read of a proposal of another protocol version: the study's ``name``, and that ``version``."""
+    """What can be read of a proposal of a protocol version whose layouts this release lacks.
+
+    Attributes:
+        name: The study's name.
+        version: Its protocol version.
+        consented: The names of the sites with a Consent to it.
+    """
 
     name: str
     version: int
+    consented: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        return f"it has protocol version {self.version}, but this release of FLoBC has version {PROTOCOL_VERSION}"
+        return f"it has {describe_protocol(self.version)}"
+
+
+def find_protocol(proposal: bytes) -> int | None:
+    """Return the protocol version of an encoded proposal of any release, or None if it is malformed (STUDY-16)."""
+    try:
+        end = find_end(_ProposalHead, proposal, 0)
+    except RemoteProtocolError:
+        return None
+    data = proposal[end : end + 2]
+    version = int.from_bytes(data, "big")
+    return version if is_current(version) or has_other_version(data) else None
 
 
 def find_other_version(record: BoardRecord) -> OtherVersion | None:
-    """Return None unless the record is a proposal of another protocol version (STUDY-16)."""
-    if record.kind != Proposal.__name__:
+    """Return None unless the record is a proposal that this release cannot read (STUDY-16)."""
+    version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
+    if version is None or is_readable(version):
         return None
-    try:
-        end = find_end(_ProposalHead, record.body, 0)
-    except RemoteProtocolError:
-        return None
-    version = record.body[end : end + 2]
-    if not has_other_version(version):
-        return None
-    return OtherVersion(decode(_ProposalHead, record.body[:end]).name, int.from_bytes(version, "big"))
+    return OtherVersion(decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)]).name, version)
 
 
 def decode_body(cls: type[Body], record: BoardRecord) -> Body:
-    """Return a record's body. **Raises** DataError if it is no ``cls``."""
+    """Return a record's body. **Raises** VersionError if it cannot be read, and DataError if it is no ``cls``."""
     require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
-    require((other := find_other_version(record)) is None, str(other))
     try:
-        return decode(cls, record.body)
+        return decode(get_layout(cls, record), record.body)
     except RemoteProtocolError as error:
         raise DataError(f"the {cls.__name__.lower()} is malformed ({error})") from error
+
+
+def get_layout(cls: type[Body], record: BoardRecord) -> type[Body]:
+    """Return the class that reads a record of the kind ``cls``. Only that of a proposal depends on the release.
+
+    **Raises** VersionError.
+    """
+    version = find_protocol(record.body) if cls is Proposal else None
+    if version is None:
+        return cls
+    if not is_readable(version):
+        require_current(version, "The study")
+    return get_class(cls, version)

@@ -36,8 +36,7 @@ from flobc.frameworks.pytorch.nested_labels import require_tensor
 from flobc.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
 from flobc.frameworks.pytorch.placement import find_device
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
-from flobc.protocol.encoding import decode
-from flobc.protocol.genesis import Genesis
+from flobc.protocol.genesis import decode_genesis
 from flobc.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX
 from flobc.task_api.task import DataSource, Evaluation, Examples, Indices, Splits, Vector
 from flobc.tasks.export_files import read_exported_encoding
@@ -271,7 +270,7 @@ def _choose_precision(base: str) -> dict[str, Any]:
 def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
     """Return an exported adapter on its base, which must be the chain's (CHAIN-19). **Raises** UsageError."""
     try:
-        tensors = decode(Genesis, (folder / "genesis").read_bytes()).model.tensors
+        tensors = decode_genesis((folder / "genesis").read_bytes(), str(folder), reads_earlier=True).model.tensors
     except (OSError, ProtocolError) as error:
         raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
     peft = import_library("peft")

@@ -99,10 +99,10 @@ def _find_chunks(
     return places
 
 
-def decode_block(data: bytes, name: object) -> Block:
+def decode_block(data: bytes, name: object, layout: type[Block] = Block) -> Block:
     """Decode a block's file. **Raises** DataError if it is damaged; the message contains ``name``."""
     try:
-        return decode(Block, data)
+        return decode(layout, data)
     except RemoteProtocolError as error:
         raise DataError(f"The block file {name} is damaged ({error}); rebuild it from the log.") from error
 

@@ -2,7 +2,7 @@
 
 ::
 
-    manifest.json   format, version, chain id, height, head    blocks/         certified blocks
+    manifest.json   format, release, chain id, height, head    blocks/         certified blocks
     genesis         block 0                                    payloads/       payloads of decided updates
     log             every consensus record, framed as on disk  models/         first, best and last model; moments
     tests.json      test results by height                     checkpoint      where the log begins, if not at block 1
@@ -47,13 +47,14 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
 from flobc.protocol.genesis import Genesis, decode_genesis
+from flobc.protocol.layouts import get_class
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.versions import find_release, read_format
 
 if TYPE_CHECKING:
     from flobc.task_api.task import Vector
 
 FORMAT = "flobc-chain"
-VERSION = 1
 _MAX_DIGITS = 20
 """Heights are 64-bit integers, so a number in a file name is not a height if it has this many digits."""
 MANIFEST = "manifest.json"
@@ -88,24 +89,29 @@ def get_model_entry(digest: bytes) -> str:
 class ExportReader(ChainReader):
     """An export, opened for reading. ``open_file`` opens it if ``path`` is not a local file.
 
-    **Raises** DataError if the file has another version, or if its manifest or genesis is damaged.
+    With ``reads_earlier``, the chain may be of an earlier protocol version. The caller must then not replay it.
+
+    **Raises** VersionError if the file has another version, and DataError if its manifest or genesis is damaged.
     """
 
     is_excerpt = True
 
-    def __init__(self, path: Path | str, open_file: Callable[[], IO[bytes]] | None = None) -> None:
+    def __init__(
+        self, path: Path | str, open_file: Callable[[], IO[bytes]] | None = None, *, reads_earlier: bool = False
+    ) -> None:
         self.name = str(path)  # for the messages below
         self._open_file = open_file
+        self._reads_earlier = reads_earlier
         self._file = None if open_file is None else open_file()
         with self._damage_named():
             self._zip = zipfile.ZipFile(self._file or path)
         self._names = self._index()
         manifest = self._read_json(MANIFEST)
-        if not isinstance(manifest, dict) or (manifest.get("format"), manifest.get("version")) != (FORMAT, VERSION):
-            raise DataError(
-                f"{path} is not a {FORMAT} export of version {VERSION}; use the flobc release that wrote it."
-            )
-        genesis = require_usable(self._read_genesis(), self.name)
+        if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
+            raise DataError(f"{path} is not an export of a chain; give a file made by: flobc chain export")
+        read_format(FORMAT, manifest, self.name)
+        genesis = require_usable(self._read_genesis(find_release(manifest)), self.name)
+        self._version = genesis.version
         height = max((int(name[7:-6]) for name in self._names if _is_block_entry(name)), default=0)
         super().__init__(self.name, genesis, height, self._read_checkpoint(CHECKPOINT))
         self.end = self._read_checkpoint(END)
@@ -148,9 +154,9 @@ class ExportReader(ChainReader):
         with self._damage_named(entry):
             return json.loads(self._read(entry) or b"null")
 
-    def _read_genesis(self) -> Genesis:
+    def _read_genesis(self, release: str | None) -> Genesis:
         try:
-            return decode_genesis(self._read(GENESIS) or b"", self.name)
+            return decode_genesis(self._read(GENESIS) or b"", self.name, release, reads_earlier=self._reads_earlier)
         except RemoteProtocolError as error:
             raise DataError(f"The genesis in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -174,7 +180,7 @@ class ExportReader(ChainReader):
     def _read_checkpoint(self, entry: str) -> Checkpoint | None:
         data = self._read(entry)
         try:
-            return None if data is None else decode(Checkpoint, data)
+            return None if data is None else decode(get_class(Checkpoint, self._version), data)
         except RemoteProtocolError as error:
             raise DataError(f"The checkpoint in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -194,7 +200,7 @@ class ExportReader(ChainReader):
         """Return the stored block at this height, or None."""
         entry = get_block_entry(height)
         data = self._read(entry)
-        return None if data is None else decode_block(data, self._label(entry))
+        return None if data is None else decode_block(data, self._label(entry), get_class(Block, self._version))
 
     def has_block(self, block: Block) -> bool:
         """See ``ChainReader``."""
@@ -221,7 +227,7 @@ class ExportReader(ChainReader):
         """Return the unchecked headers of a best model that is older than the blocks. **Raises** DataError."""
         data = self._read(BEST)
         try:
-            return None if data is None else decode(BestModel, data)
+            return None if data is None else decode(get_class(BestModel, self._version), data)
         except RemoteProtocolError as error:
             raise DataError(f"The best model in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -239,7 +245,7 @@ class ExportReader(ChainReader):
         return self._read(STUDY)
 
     def _open_again(self) -> ChainReader:
-        return ExportReader(self.name, self._open_file)
+        return ExportReader(self.name, self._open_file, reads_earlier=self._reads_earlier)
 
     def close(self) -> None:
         """Close the file."""

@@ -181,7 +181,9 @@ def _print_federation(
     fields = [(name, data[name]) for name in ("name", "id", "version", "kafka")]
     fields += _show_sizes(current)
     for name, member in members.items():
-        fields.append((f"site {name}", f"{member}, with FLoBC {member.software}" if member.software else str(member)))
+        fields.append(
+            (f"site {name}", f"{member}, with {member.describe_release()}" if member.software else str(member))
+        )
     for item in changes:
         approvals = f"approved by {', '.join(item['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
         fields.append((f"change {item['digest'][:SHORT_DIGITS]}", f"{'; '.join(item['effects'])}; {approvals}"))

@@ -146,9 +146,15 @@ def _print_studies(overview: Overview, console: Console) -> None:
             (f"data set {name}", f"{spent}; {budget}; {consent}; hides fewer than {dataset.min_patients} patients")
         )
     fields += ((f"member {name}", str(overview.members[name])) for name in overview.list_offline(overview.members))
+    own = overview.get_presence(overview.name).protocol
+    fields += (
+        (f"member {name}", f"runs {member.describe_release()}; this site has version {own}")
+        for name, member in overview.members.items()
+        if member.state == "online" and member.protocol != own
+    )
     if overview.obstacle is not None:
         fields.append(("no consent now", overview.obstacle))
-    fields += ((f"study {other.name}", f"not shown, because {other}") for other in overview.other_versions)
+    fields += ((f"study {other.name}", f"gets no answer, because {other}") for other in overview.other_versions)
     if overview.ignored:
         fields.append(("ignored records", ", ".join(f"{count} {defect}" for defect, count in overview.ignored.items())))
     rows = [
@@ -309,8 +315,8 @@ def stop(name: str, reason: str, location: SiteLocation, console: Console) -> No
 @site_options
 def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Console) -> None:
     """Write the results of the study NAME: a page, its tables, the sites' signed reports, the model and the chain."""
-    from flobc.report.results_page import PAGE, summarise_results, write_page  # noqa: PLC0415 - slow to import
-    from flobc.site.study_export import write_study_export  # noqa: PLC0415
+    from flobc.report.results_page import PAGE, summarise_results  # noqa: PLC0415 - slow to import
+    from flobc.site.study_export import write_results, write_study_export  # noqa: PLC0415
     from flobc.site.study_results import build_results, build_series_results  # noqa: PLC0415
 
     require_new(out)
@@ -328,7 +334,7 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
                     deliveries.append(write_study_export(proof, folder))
             results = build_series_results(deliveries) if is_series else build_results(deliveries[0])
             if is_series:
-                write_page(results, root)
+                write_results(results, root)
     for view in views:
         if offline := overview.describe_offline(view):
             console.warn(offline)

@@ -177,7 +177,7 @@ def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | Non
 def _verify_study_folder(
     folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console, *, full: bool
 ) -> None:
-    from flobc.cli.export_report import describe_export, show_export  # noqa: PLC0415
+    from flobc.cli.export_report import describe_export, list_export_warnings, show_export  # noqa: PLC0415
     from flobc.site.study_export import verify_export  # noqa: PLC0415
 
     with _answering_failure(console):
@@ -187,7 +187,7 @@ def _verify_study_folder(
     study = report.deliveries[0].outcome.study
     if full and study.proposed.proposal.rounds:
         raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")
-    warnings = list(report.unchecked)
+    warnings = list(list_export_warnings(report))
     if chain_id is None and federation is None:
         warnings.append(_ask_for_id("federation", "--federation"))
     for warning in warnings:

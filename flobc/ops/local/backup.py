@@ -26,6 +26,8 @@ from flobc.chain.local_system_directory import find_sealed_height, list_processe
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError, UsageError
 from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.versions import FORMATS, read_format
+from flobc.version import __version__
 
 _KEPT_PERMISSIONS = 0o755
 """A restored file is written only by its owner, and sets no user id."""
@@ -33,7 +35,6 @@ MANIFEST = "backup.json"
 END = "end"
 """The names of the first and the last entry. All others begin with "./"."""
 FORMAT = "flobc-backup"
-VERSION = 1
 
 
 @dataclass(frozen=True)
@@ -43,7 +44,8 @@ class Backup:
     chain: str
     sealed: int
     format: str = FORMAT
-    version: int = VERSION
+    version: int = FORMATS[FORMAT]
+    release: str = __version__
 
 
 def back_up(root: Path, file: IO[bytes]) -> Backup:
@@ -149,9 +151,8 @@ def _read_manifest(source: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) 
     first = next(members, None)
     content = source.extractfile(first) if first is not None and first.name == MANIFEST else None
     try:
-        backup = Backup(**json.loads(content.read() if content is not None else b""))
+        data = json.loads(content.read() if content is not None else b"")
+        read_format(FORMAT, data, "This backup")
+        return Backup(**data)
     except (ValueError, TypeError) as error:
         raise DataError("This file is not a backup of flobc ops backup; use another file.") from error
-    if (backup.format, backup.version) != (FORMAT, VERSION):
-        raise DataError(f"This backup has version {backup.version}; use the flobc release that wrote it.")
-    return backup

@@ -24,6 +24,7 @@ from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Configuration
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal
+from flobc.protocol.versions import is_current
 
 Certificate = tuple[Seal, ...]
 FindHeader = Callable[[int], CertifiedHeader | None]
@@ -73,7 +74,8 @@ class LightClient:
             raise VerificationError(
                 height, "CHAIN-8", f"the block at height {height} claims to be block {header.height}"
             )
-        if header.parent != parent:
+        # The header of the genesis has the digest of a state, whose old layouts are not kept. The chain id suffices.
+        if header.parent != parent and (height > 1 or is_current(self.genesis.version)):
             named = header.parent.hex()[:12]
             raise VerificationError(
                 height, "CHAIN-8", f"the block names parent {named}, but block {height - 1} is {parent.hex()[:12]}"

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from flobc.errors import FlobcError
 from flobc.ports.sites import Assignment, Runner
+from flobc.protocol import versions
 from flobc.runtime.credentials import KafkaAccess
 from flobc.site.directory import RESULTS, SiteDirectory, SiteSecrets
 from flobc.site.job_folder import write_job_input
@@ -114,8 +115,8 @@ class StudyNodes:
         for name, item in known.items():
             if item.end and name not in started and not (self._directory.studies / name).exists():
                 continue
-            if item.other_version:
-                self._remove_unreadable(item, is_started=name in started)
+            if not versions.is_current(item.protocol):
+                self._remove_old(item, is_started=name in started)
                 continue
             run = self._find_run(item, now_s)
             busy = {self._runs[other].consent.slot for other in started if other in self._runs}
@@ -146,8 +147,8 @@ class StudyNodes:
             self._runner.stop(name)
         return not started
 
-    def _remove_unreadable(self, item: Participation, *, is_started: bool) -> None:
-        """Stop a study of another protocol version, and delete its keys once it has ended (STUDY-16)."""
+    def _remove_old(self, item: Participation, *, is_started: bool) -> None:
+        """Stop a study of an earlier protocol version, and delete its keys once it has ended (STUDY-16)."""
         if is_started:
             self._runner.stop(item.name)
         elif item.end:

@@ -32,7 +32,7 @@ class OutcomeFiles:
 
     def update(self, state: SiteState, board: Board) -> None:
         """Add the board's new records, and the site's own. **Raises** OSError, DataError."""
-        own = {item.study: item for item in state.participations if item.proof and not item.other_version}
+        own = {item.study: item for item in state.participations if item.has_readable_proof}
         for digest in {**board.studies, **own}:
             study, item = sources = (board.studies.get(digest), own.get(digest))
             if sources == self._sources.get(digest):

@@ -31,8 +31,9 @@ from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.encoding import decode, encode
+from flobc.protocol.versions import is_readable
 from flobc.runtime.credentials import KafkaAccess
-from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE
+from flobc.runtime.main import EXIT_USAGE, get_exit_code
 from flobc.runtime.service_logs import set_up_logging
 from flobc.site.audit_log import AUDIT_LOG, AuditLog
 from flobc.site.delivered_files import read_result_table
@@ -57,6 +58,7 @@ from flobc.site.requests import (
     decode_request,
     describe_author,
 )
+from flobc.site.upgrade import require_no_old_study
 from flobc.studies.board import Board, apply_record, build_board, build_start, conclude_proposal
 from flobc.studies.checks import SiteMeasurement
 from flobc.studies.consent import (
@@ -71,6 +73,7 @@ from flobc.studies.consent import (
     find_obstacle,
     find_pause,
     find_refusal,
+    find_unknown_consent,
     finish,
     has_forgotten,
     list_to_check,
@@ -85,7 +88,7 @@ from flobc.studies.federation import FederationFile, FederationVersion, approve_
 from flobc.studies.policy import SitePolicy
 from flobc.studies.proof import read_proof
 from flobc.studies.proposals import ProposedStudy, read_proposal
-from flobc.studies.records import BoardRecord, Proposal, RecordBody, Status, Stop, find_other_version, sign_record
+from flobc.studies.records import BoardRecord, Proposal, RecordBody, Status, Stop, sign_record
 from flobc.studies.reports import find_reported_model
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
 from flobc_site.jobs import FRESH_S, StudyJobs
@@ -296,6 +299,7 @@ class SiteService:
             if study in list_to_check(site, self._state, board, now_s):  # otherwise its findings would just be gone
                 self._jobs.forget(study.id)
         else:
+            require((problem := find_unknown_consent(self._state, board)) is None, str(problem))
             self._store(restore_account(self._state, board))
         return True
 
@@ -317,6 +321,9 @@ class SiteService:
     def _propose(self, proposal: Proposal, site: Site, board: Board, now_s: int) -> bool:
         """Publish a proposal, unless this site would have to decline it. It may describe the site's data."""
         record = self._sign(proposal)
+        # Sites that can read the other study would ignore this one.
+        is_taken = any(other.name == proposal.name for other in board.other_versions.values())
+        require(not is_taken, f"there is already a study {proposal.name}, of another protocol version")
         if self._keys.name in proposal.sites and self._is_new(record, board):
             refusal = find_refusal(site, self._state, read_proposal(board.federation, record))
             require(refusal is None, f"{refusal}; to propose the study only to others, name them with --sites")
@@ -396,8 +403,8 @@ class SiteService:
         known = board or build_board(state.federation)
         inputs = (site.policy, site.checks, state, board, self._outcomes.outcomes)
         if inputs != self._views[0]:
-            pending = (item.study for item in state.participations if item.proof is None and item.end is None)
-            readable = (study for study in pending if not find_other_version(self._load_record(study)))
+            pending = (item for item in state.participations if item.proof is None and item.end is None)
+            readable = (item.study for item in pending if is_readable(item.protocol))
             views = describe_studies(site, state, known, map(self._load_proposal, readable))
             self._views = (inputs, [self._add_result(self._add_outcome(view)) for view in views])
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
@@ -479,7 +486,9 @@ class SiteService:
         elif self._presence.problem is not None:
             yield f"The site cannot exchange heartbeats, so it appears offline: {self._presence.problem}"
         yield from self._runner.list_refusals()
-        if has_forgotten(self._state, board):
+        if problem := find_unknown_consent(self._state, board):
+            yield f"The site consents to nothing, because {problem}."
+        elif has_forgotten(self._state, board):
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
         for name, dataset in self._policy.datasets.items():
             if dataset.approve and (study := find_pause(self._state, name)):
@@ -548,7 +557,12 @@ def exiting_on_error() -> Iterator[None]:
         yield
     except (FlobcError, OSError) as error:
         print(f"flobc-site: {error}", file=sys.stderr, flush=True)
-        raise SystemExit(EXIT_USAGE if isinstance(error, UsageError | OSError) else EXIT_STOPPED) from None
+        raise SystemExit(EXIT_USAGE if isinstance(error, OSError) else get_exit_code(error)) from None
+
+
+def _read_decisions(inbox: Inbox) -> Iterator[bytes]:
+    with suppress(FlobcError, OSError):  # the site's steps report this
+        yield from inbox.read_all("decisions").values()
 
 
 def run_site(
@@ -561,13 +575,16 @@ def run_site(
 ) -> None:
     """Run a site until SIGTERM or SIGINT. Call this in the main thread.
 
-    **Raises** UsageError if the federation is not the expected one, or if the site already runs.
+    **Raises** UsageError if the federation is not the expected one, or if the site already runs. **Raises**
+    VersionError, before anything is changed, if this release cannot take over the site.
     """
     with explaining("The federation file cannot be used", "compare the id with the founder's"):
         validate_federation(federation, federation_id)
     keys = directory.load_secrets()
     with lock_directory(directory.root), mark_running(directory.root), closing(Metrics()) as metrics:
-        newest = directory.load_state(keys.identity.public_key, federation).federation
+        state = directory.load_state(keys.identity.public_key, federation)
+        require_no_old_study(state, _read_decisions(inbox))
+        newest = state.federation
         kafka = find_kafka_access(newest, keys.name, directory.root)
         settings = kafka.build_kafka(f"site-{keys.name}")
         link = BoardLink(partial(open_board, settings, federation_id), federation)

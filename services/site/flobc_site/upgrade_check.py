@@ -1,0 +1,22 @@
+"""The Job that refuses an upgrade or a rollback of the chart ``flobc-site``, before the site's pod is replaced."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flobc.site.directory import SiteDirectory
+from flobc.site.upgrade import require_no_old_study
+from flobc_site.service import exiting_on_error
+
+_ROOT = Path("/site")
+
+
+@exiting_on_error()
+def main() -> None:
+    """End with an error unless this release can take over the site's directory."""
+    if (state := SiteDirectory(_ROOT).read_state()) is not None:
+        require_no_old_study(state)
+
+
+if __name__ == "__main__":
+    main()
