@@ -8,7 +8,7 @@ WORKERS ?= 3
 # SKIPS=FILE fails on each skipped test that the file does not list, and prints what the test files cost.
 SKIPS ?=
 ARGS ?=
-TAG ?= 0.1.0
+TAG ?= $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' flobc/version.py)
 TRAINERS ?= 6
 PLAN ?= examples/load/release.yaml
 FLOWER_VENV ?= .venv-flower
@@ -17,7 +17,7 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer site,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster release-check cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster release-check version cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -89,6 +89,9 @@ e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node sta
 release-check: $(READY) ## every check that exists; resumes after the parts that have passed; PARTS="soak zoo" chooses
 	@$(BIN)/python -m tools.release_check $(PARTS)
 
+version: $(READY) ## set the version everywhere, and store this release's files in tests/releases: make version VERSION=1.2.0
+	@$(BIN)/python -m tools.version "$(VERSION)"
+
 cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba
 	@PYTHONPATH=. $(BIN)/python -m tests.support.cluster.binaries
 
@@ -126,7 +129,7 @@ charts: $(READY) ## what is made from charts/: its descriptions and k8s/rendered
 dashboards: $(READY) ## Grafana's boards, made by tools/dashboards
 	@$(BIN)/python -m tools.dashboards
 
-images: ## the services' images, in the Docker engine here: make images TAG=0.1.0
+images: ## the services' images, in the Docker engine here: make images TAG=mine
 	@for role in ledger explorer validator trainer site; do docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
 
 kind-up: ## a Kubernetes cluster of Docker containers, with the images in it; builds missing images

@@ -2,7 +2,7 @@
 
 docs/reference/parameters.md lists the declared parameters. The diagram in docs/concepts/how-it-works.md shows the
 phases of a round, from the protocol's table of transitions. docs/operate/sizing.md shows what ``tools/sizing.py``
-computes.
+computes. docs/reference/compatibility.md has the table of releases.
 
 Usage: python -m tools.docs [--check]
 """
@@ -16,6 +16,8 @@ from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
 from flobc.protocol.parameter_fields import Condition
+from flobc.protocol.releases import RELEASES
+from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
 from tools import sizing
 from tools.generated import ROOT, write_or_check
 
@@ -112,12 +114,31 @@ def draw_phases() -> str:
     return "```mermaid\n" + "\n".join(lines) + "\n```"
 
 
+COMPATIBILITY = ROOT / "docs" / "reference" / "compatibility.md"
+_RELEASE_TABLE = re.compile(r"^\| release \| protocol .*\n(\|.*\n)+", re.MULTILINE)
+
+
+def build_release_table() -> str:
+    """Return a row for each release, newest first, and one for this source if it has other versions."""
+    current = {"protocol": PROTOCOL_VERSION, **FORMATS}
+    rows = dict(reversed(RELEASES.items()))
+    if next(iter(rows.values()), None) != current:
+        rows = {"not yet released": current, **rows}
+    lines = [
+        ("release", *(name.removeprefix("flobc-") for name in current)),
+        ["---"] * (1 + len(current)),
+        *((release, *(str(versions.get(name, "")) for name in current)) for release, versions in rows.items()),
+    ]
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
+
+
 def main(arguments: list[str]) -> int:
     """Write the pages. With ``--check``, compare them and return 1 if one differs."""
     fresh = {
         PAGE: build_page(PARAMETERS.values(), {name: list_preset_values(name) for name in PRESETS}),
         SIZES: sizing.build_page(),
         ROUNDS: _DIAGRAM.sub(draw_phases(), ROUNDS.read_text(), count=1),
+        COMPATIBILITY: _RELEASE_TABLE.sub(build_release_table(), COMPATIBILITY.read_text(), count=1),
     }
     return write_or_check(fresh, arguments, "make docs")
 

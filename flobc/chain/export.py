@@ -158,7 +158,7 @@ def _read_entries(
     yield LOG, map(frame_record, reader.records()) if reader.has_log else None
     if reader.end is not None:
         yield END, [encode(reader.end)]
-    manifest = {
+    manifest: dict[str, object] = {
         **describe_format(FORMAT),
         "chain": get_chain_id(reader.genesis).hex(),
         "height": reader.height,

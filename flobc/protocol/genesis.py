@@ -191,10 +191,10 @@ def validate_recorded_genesis(genesis: Genesis) -> None:
 
     The params of an earlier version are not judged by today's ranges. Its validators have accepted them (CHAIN-40).
     """
-    if is_current(genesis.version):
-        validate_genesis(genesis)
-    else:
+    if is_readable(genesis.version) and not is_current(genesis.version):
         _validate_model_and_members(genesis)
+    else:
+        validate_genesis(genesis)
 
 
 def _validate_model_and_members(genesis: Genesis) -> None:

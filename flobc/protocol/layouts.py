@@ -112,7 +112,7 @@ def _split(layout: tuple[str, ...]) -> list[Iterator[str]]:
     return [iter(field.split()) for field in layout]
 
 
-def _read_type(words: Iterator[str], known: Mapping[str, type[Any]], version: int) -> Any:
+def _read_type(words: Iterator[str], known: Mapping[str, Any], version: int) -> Any:
     word = next(words)
     if word in _SIMPLE:
         return _SIMPLE[word]

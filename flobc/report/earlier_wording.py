@@ -12,6 +12,8 @@ REWORDINGS: dict[int, tuple[tuple[str, str], ...]] = {}
 
 Texts are as in the files, so with HTML's escapes. Choose them so long that they occur nowhere else.
 """
+PLOTS_SINCE = 1
+"""The first version of that format with today's plots. The plots of earlier ones cannot be drawn again."""
 
 
 def restore_wording(content: bytes, version: int) -> bytes:

@@ -16,7 +16,7 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
 from flobc.protocol.versions import FORMATS
-from flobc.report.earlier_wording import restore_wording
+from flobc.report.earlier_wording import PLOTS_SINCE, restore_wording
 from flobc.results.results import Results, SiteResult
 
 if TYPE_CHECKING:
@@ -107,9 +107,12 @@ def check_results(results: Results, folder: Path, version: int = FORMATS["flobc-
         return [f"{PAGE} and its tables were not compared with the reports. {error}"]
     found = {name: _read(folder, name, len(content) + _PLOTS_BYTES) for name, content in expected.items()}
     unchecked = []
-    if others := set(_PLOT.findall(found[PAGE])) - set(_PLOT.findall(expected[PAGE])):
+    others = {name.decode() for name in set(_PLOT.findall(found[PAGE])) - set(_PLOT.findall(expected[PAGE]))}
+    if version < PLOTS_SINCE and _PLOT.search(expected[PAGE]):
+        others = {"an earlier release"}
+    if others:
         unchecked.append(
-            f"The plots in {PAGE} were not checked, because {min(others).decode()} drew them; its text and tables were."
+            f"The plots in {PAGE} were not checked, because {min(others)} drew them; its text and tables were."
         )
         for each in (found, expected):
             each[PAGE] = _PLOT.sub(b"<img", each[PAGE])

@@ -153,15 +153,13 @@ class MemorySite:
 class MemorySites(dict):
     """The sites by name. ``now_s`` is their clock."""
 
-    def __init__(self, folder, dataset, slots):
+    def __init__(self, folder, federation=None):
         super().__init__()
         self.folder = folder
         self.broker = MemoryBroker()
         self.now_s = int(time.time())
         self.numbers = itertools.count()
-        self.federation = build_federation_file(
-            "oncology", "kafka:9092", [self.add(name, dataset, slots) for name in NAMES]
-        )
+        self.federation = federation
 
     def add(self, name, dataset="", slots=2):
         card = create_site(self.folder / name, name, f"{name}.example.org:7000", {"patients": "/patients"}, slots)
@@ -170,7 +168,7 @@ class MemorySites(dict):
         return card
 
     def build_proposal(self, name="relapse", **changes):
-        version = compute_digest(self["north"].overview.federation.newest)
+        version = compute_digest(next(iter(self.values())).overview.federation.newest)
         return replace(build_proposal(name, **changes), version=version, deadline_s=self.now_s + 1000)
 
     def propose(self, name="relapse", **changes):
@@ -256,9 +254,16 @@ class MemorySites(dict):
             thread.join()
 
 
-@contextmanager
 def memory_sites(folder, dataset="", slots=2):
-    sites = MemorySites(folder, dataset, slots)
+    """Return a context manager with four new sites that run."""
+    sites = MemorySites(folder)
+    cards = [sites.add(name, dataset, slots) for name in NAMES]
+    sites.federation = build_federation_file("oncology", "kafka:9092", cards)
+    return running(sites)
+
+
+@contextmanager
+def running(sites):
     # Each step waits for a poll of the board, whose length suits a real Kafka.
     with patch("flobc_site.board_link._READ_S", 0.005):
         try:

@@ -86,7 +86,9 @@ class RunningSites:
 
     def start(self, name: str, command: str = "", secrets: Mapping[str, str] | None = None) -> None:
         """Start a site with this command, or as before, and return when it has read the board."""
-        command, secrets = self._commands.setdefault(name, (command, secrets or {}))
+        if command:
+            self._commands[name] = (command, secrets or {})
+        command, secrets = self._commands[name]
         process = DetachedProcess(name, self.folder / f"{name}.pid", self.folder / f"{name}.log")
         self.processes[name] = process
         (self.folder / name / "public" / "overview.json").unlink(missing_ok=True)

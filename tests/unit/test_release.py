@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc.version import __version__
 from tests.support.chart import CHART, ROOT, Item, get_pod, helm, load_values, yaml
 from tools.release import describe, set_registry
 
@@ -34,7 +35,7 @@ def expand(matrix: Item) -> list[Item]:
 def list_tags(workflow: Item) -> set[str]:
     """Every image that the workflow pushes."""
     variants = expand(workflow["jobs"]["images"]["strategy"]["matrix"])
-    version = dict(line.split("=") for line in describe("v0.1.0", REGISTRY).splitlines())["version"]
+    version = dict(line.split("=") for line in describe(f"v{__version__}", REGISTRY).splitlines())["version"]
     return {f"{REGISTRY}/flobc-{each['role']}:{version}{each.get('suffix', '')}" for each in variants}
 
 
@@ -54,7 +55,7 @@ def test_a_released_chart_pulls_the_released_images(workflow: Item, tmp_path: Pa
 
 def test_the_chart_of_a_site_is_released_with_its_image(workflow: Item) -> None:
     assert "flobc-site" in workflow["jobs"]["chart"]["strategy"]["matrix"]["chart"]
-    assert f"{REGISTRY}/flobc-site:0.1.0" in list_tags(workflow)
+    assert f"{REGISTRY}/flobc-site:{__version__}" in list_tags(workflow)
     assert REGISTRY in set_registry((CHART.with_name("flobc-site") / "values.yaml").read_text(), REGISTRY)
 
 
@@ -65,9 +66,9 @@ def test_images_with_cuda_are_released_as_the_example_names_them(workflow: Item)
 
 
 def test_invalid_a_tag_of_another_version_releases_nothing() -> None:
-    with pytest.raises(ValueError, match=r"The tag is v9\.0\.0, but flobc/version\.py has version"):
-        describe("v9.0.0", REGISTRY)
+    with pytest.raises(ValueError, match=r"The tag is v0\.0\.0, but flobc/version\.py has version"):
+        describe("v0.0.0", REGISTRY)
 
 
 def test_a_registry_has_no_capital_letters() -> None:
-    assert describe("v0.1.0", "registry.example/Some-Owner").endswith(f"registry={REGISTRY}")
+    assert describe(f"v{__version__}", "registry.example/Some-Owner").endswith(f"registry={REGISTRY}")

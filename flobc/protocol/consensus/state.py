@@ -43,7 +43,7 @@ from flobc.protocol.configuration import Configuration, Plan, get_first_configur
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
 from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
-from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
+from flobc.protocol.genesis import Genesis, get_chain_id, validate_recorded_genesis
 from flobc.protocol.masking import Cohort, build_first_cohort
 from flobc.protocol.messages import (
     BaseReport,
@@ -520,7 +520,7 @@ def build_initial_state(genesis: Genesis) -> ChainState:
 
     **Raises** UsageError if no chain can run with this genesis.
     """
-    validate_genesis(genesis)
+    validate_recorded_genesis(genesis)
     chain = get_chain_id(genesis)
     trainers = {trainer: TrainerEntry(0, by_genesis=True) for trainer in genesis.trainers}
     core = CoreState(

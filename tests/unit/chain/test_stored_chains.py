@@ -19,7 +19,7 @@ import flobc
 from flobc.adapters.grpc import LedgerServer, servicers
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
-from flobc.errors import DataError
+from flobc.errors import DataError, OldVersionError, UnknownVersionError
 from flobc.protocol.blocks import Backstop, Block, Closing, Reason
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import CODECS
@@ -118,11 +118,10 @@ def test_another_protocol_version_is_one_sentence(
     path = store_as(kind, tmp_path, lambda data: version.to_bytes(2) + (data[2:] if has_known_layout else b"other"))
     with pytest.raises(DataError) as raised:
         flobc.verify(path)
-    assert str(raised.value).endswith(
-        f"has protocol version {version}, but this release of FLoBC has version {PROTOCOL_VERSION}; use the release "
-        f"that made the chain."
-    )
-    assert str(raised.value).startswith(f"The chain in {tmp_path}")
+    is_old = version < PROTOCOL_VERSION
+    assert raised.type is (OldVersionError if is_old else UnknownVersionError)
+    assert f"has {'the old ' * is_old}protocol version {version}, which" in str(raised.value)
+    assert str(raised.value).endswith(f"with protocol version {PROTOCOL_VERSION}).")
 
 
 def test_ledgers_of_another_protocol_version_are_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +130,9 @@ def test_ledgers_of_another_protocol_version_are_one_sentence(monkeypatch: pytes
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     address = server.start("127.0.0.1:0")
     try:
-        with pytest.raises(DataError, match=f"^The chain in {address} has protocol version {PROTOCOL_VERSION + 1},"):
+        with pytest.raises(
+            UnknownVersionError, match=f"^The chain in {address} has protocol version {PROTOCOL_VERSION + 1},"
+        ):
             flobc.verify(address)
     finally:
         server.stop(0)

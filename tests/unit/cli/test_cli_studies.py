@@ -287,7 +287,7 @@ def test_a_running_study_shows_its_table_and_the_claims_that_are_far_from_a_size
     assert shown.count("The model does not fit the data of north") == 1
 
 
-def test_studies_of_another_protocol_version_are_named_and_hide_nothing(flobc, tmp_path, monkeypatch):
+def test_studies_that_cannot_be_read_are_named_and_hide_nothing(flobc, tmp_path, monkeypatch):
     """STUDY-16."""
     with memory_sites(tmp_path, STANDING) as sites:
         sites.propose()
@@ -296,8 +296,8 @@ def test_studies_of_another_protocol_version_are_named_and_hide_nothing(flobc, t
         assert list(south.runner.running) == ["relapse"]
         for site in sites.values():
             site.stop()
-        for module in ("protocol.versions", "protocol.genesis", "studies.records"):
-            monkeypatch.setattr(f"flobc.{module}.PROTOCOL_VERSION", PROTOCOL_VERSION + 1)
+        monkeypatch.setattr("flobc.protocol.versions.PROTOCOL_VERSION", PROTOCOL_VERSION + 1)
+        monkeypatch.setattr("flobc.protocol.versions.LAYOUTS", {})
         for site in sites.values():
             site.start()
         sites.settle()
@@ -305,9 +305,9 @@ def test_studies_of_another_protocol_version_are_named_and_hide_nothing(flobc, t
         assert list(south.runner.running) == ["newer"]
         assert (south.overview.problems, south.overview.ignored, south.overview.obstacle) == ((), {}, None)
         assert not (south.root / "studies" / "relapse").exists()
-        words = f"protocol version {PROTOCOL_VERSION}, but this release of FLoBC has version {PROTOCOL_VERSION + 1}"
+        words = f"the old protocol version {PROTOCOL_VERSION}, which"
         assert flobc("study show --dir south").count(words) == 2
-        assert words in flobc("study show relapse --dir south", code=2)
+        assert words in flobc("study show relapse --dir south", code=5)
 
 
 def test_a_series_is_reviewed_approved_and_stopped_as_one(flobc, sites):

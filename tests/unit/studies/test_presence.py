@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from flobc.protocol.encoding import decode, encode
+from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.studies.presence import HEARTBEAT_S, OFFLINE_S, MemberPresence, Presence
 from flobc.studies.records import BoardRecord, Heartbeat, decode_body, sign_record
 from flobc.version import __version__
@@ -35,7 +36,7 @@ class Network:
 @pytest.fixture
 def network():
     network = Network()
-    assert network.run(2) == MemberPresence("online", __version__)
+    assert network.run(2) == MemberPresence("online", __version__, None, PROTOCOL_VERSION)
     return network
 
 
@@ -80,4 +81,4 @@ def test_only_the_members_own_valid_heartbeat_counts(network):
     network.deliver(b"", b"garbage", *map(encode, invalid))
     assert network.run(0).state == "offline"
     network.deliver(encode(sign_record(KEYS["south"], FEDERATION.id, body)))
-    assert network.run(0) == MemberPresence("online", "7.0")
+    assert network.run(0) == MemberPresence("online", "7.0", None, PROTOCOL_VERSION)

@@ -1,0 +1,183 @@
+"""Make the files of this release that every later one must read, and store them as ``VERSION.zip``.
+
+    python -m tests.releases.files
+
+``make version`` runs this. The files of a published release are never replaced.
+
+::
+
+    model/, chain.flobc.zip    a chain whose validators changed       results/     the folder of the study "relapse"
+    federation.json, board     the federation and its records         sites/NAME/  each site's directory, with its card
+    facts.json                 what a later release must find, and what it must not change
+
+The sites have finished "relapse" and, with differential privacy, "private". The private study "running" still runs.
+"""
+
+import ast
+import json
+import shutil
+import tempfile
+import zipfile
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import flobc
+from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.analysis.delivered_model import choose_height
+from flobc.chain.export import export_chain
+from flobc.chain.readers import open_chain
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import Observer
+from flobc.cli.main import main
+from flobc.model_export.export import export_folder
+from flobc.model_export.folder import CHAIN
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.genesis_builder import prepare_chain
+from flobc.preparation.resolve import resolve
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.identity import Identity
+from flobc.protocol.layouts import describe_layouts
+from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.simulation.runner import open_stores
+from flobc.site.directory import MODEL, create_site
+from flobc.site.study_folder import MEASUREMENT, RESULT
+from flobc.studies.checks import SiteMeasurement
+from flobc.studies.consent import derive_node_seed
+from flobc.studies.documents import encode_document
+from flobc.studies.federation import build_federation_file
+from flobc.studies.proof import read_proof
+from flobc.studies.records import Consent, Heartbeat, Report, Start, Status, Stop, _ProposalHead
+from flobc.studies.reports import OutcomeProof
+from flobc.version import __version__
+from tests.chains.make_chains import FOLDER as CHAINS
+from tests.releases.sites import DATASETS, write_board
+from tests.support.memory_sites import MemorySite, MemorySites, running
+from tests.support.simulated_patients import draw_figures
+from tests.support.studies import NAMES
+
+FOLDER = Path(__file__).parent
+PERMANENT = (_ProposalHead, Consent, Start, Status, Stop, Report, Heartbeat, OutcomeProof)
+"""With the classes in their fields, these are the records that sites of all releases exchange and keep."""
+PAGE_SOURCES = (
+    "report/results.html.jinja",
+    "results/methods.py",
+    "results/summary.py",
+    "results/tables.py",
+    "site/study_results.py",
+    "studies/recomputing.py",
+)
+_ROUNDS = 2
+_TASK = "synthetic:examples=400,features=2,classes=2"
+_POLICY = """\
+datasets:
+  patients: {path: /patients, approve: [{code: none}]}
+  genomes: {path: /genomes, validation: /public, epsilon: 8, approve: [{code: none}]}
+"""
+
+
+def list_wording() -> list[str]:
+    """Return the lines and the texts from which the results page is made, without docstrings and errors."""
+    texts = set()
+    for path in (Path(flobc.__file__).parent / name for name in PAGE_SOURCES):
+        source = path.read_text()
+        texts.update(_list_texts(ast.parse(source)) if path.suffix == ".py" else source.splitlines())
+    return sorted(text for text in texts if " " in text.strip())
+
+
+def _list_texts(node):
+    if isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield node.value
+    is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    is_error = isinstance(node, ast.Raise) or (isinstance(node, ast.Call) and ast.unparse(node.func) == "require")
+    for child in () if is_docstring or is_error else ast.iter_child_nodes(node):
+        yield from _list_texts(child)
+
+
+def _propose(sites, name, dataset, **request):
+    """Start a study at all sites. Return its settings and task, and its chain with the keys of the sites' nodes."""
+    counts = dict.fromkeys(("trainers", "validators", "min_updates"), len(NAMES))
+    settings, task = resolve({"task": _TASK, "sync": "bsp", "rounds": _ROUNDS, **counts, **request})
+    seeded = prepare_chain(settings, task)
+    training = {key: value for key, value in json.loads(seeded.genesis.training).items() if key != "dp_epsilon"}
+    genesis = replace(seeded.genesis, trainers=(), validators=(), training=json.dumps(training))
+    digest = sites.propose(name, genesis=genesis, dataset=dataset, rounds=_ROUNDS, min_sites=len(NAMES))
+    keys = [site.directory.load_secrets().identity for site in sites.values()]
+    nodes = {
+        f"{role}s": tuple(Identity.from_seed(derive_node_seed(key, digest, role)) for key in keys)
+        for role in ("trainer", "validator")
+    }
+    proof = sites["north"].directory.read_state().find(digest).proof
+    return settings, task, replace(seeded, genesis=read_proof(proof).genesis, **nodes), proof
+
+
+def _finish(sites, settings, task, prepared, proof):
+    """Do the work of a study's supervisors: train, export and measure."""
+    name = read_proof(proof).proposed.proposal.name
+    with tempfile.TemporaryDirectory() as scratch, open_stores(None, settings, prepared) as stores:
+        deps = EngineDeps(prepared, build_shards(settings, task), stores, Observer(), 1, None)
+        with closing(SimulationEngine(settings, deps)) as engine:
+            engine.run(_ROUNDS)
+        reader = StoresReader(prepared.genesis, stores)
+        reader.study_proof = encode_document(proof)
+        result = Path(scratch)
+        export_folder(reader, result / MODEL, choose_height(reader))
+        export_chain(reader, result / CHAIN, payloads=False)
+        last = {header.trainer: header for header in reader.require_block(_ROUNDS).body.headers}
+        for seed, (site, trainer) in enumerate(zip(sites.values(), prepared.trainers, strict=True)):
+            work = site.root / "studies" / name / "work"
+            (work / "trainer").mkdir()
+            signed = FileLastHeader(work / "trainer" / "signed", get_chain_id(prepared.genesis), trainer.public_key)
+            signed.save(last[trainer.public_key])
+            figures = draw_figures("binary", 200, seed=seed)
+            (work / MEASUREMENT).write_text(SiteMeasurement(figures=figures).model_dump_json())
+            _pack(result, work / RESULT, zipfile.ZIP_STORED)
+    sites.settle()
+    sites.settle()
+
+
+def _make_sites(folder):
+    sites = MemorySites(folder / "sites")
+    cards = [create_site(sites.folder / name, name, f"{name}.example.org:7000", DATASETS, 2) for name in NAMES]
+    sites.federation = build_federation_file("oncology", "kafka:9092", cards)
+    (folder / "federation.json").write_bytes(encode_document(sites.federation))
+    for name in NAMES:
+        sites[name] = MemorySite(sites, name)
+        sites[name].directory.policy.write_text(_POLICY)
+    with running(sites):
+        _finish(sites, *_propose(sites, "relapse", "patients"))
+        _finish(sites, *_propose(sites, "private", "genomes", dp_epsilon=3))
+        _propose(sites, "running", "genomes", dp_epsilon=2)
+        assert main(["study", "export", "relapse", f"--out={folder / 'results'}", f"--dir={sites['north'].root}"]) == 0
+        write_board(sites)
+        overview = sites["north"].overview
+    return {
+        "federation": sites.federation.id.hex(),
+        "time_s": sites.now_s,
+        "epsilon": overview.datasets["genomes"].spent,
+        "stages": {view.name: view.stage for view in overview.studies},
+    }
+
+
+def make_files(folder: Path) -> None:
+    """Write the files of this release into a new folder."""
+    facts = _make_sites(folder)
+    with closing(open_chain(CHAINS / "reconfiguration.flobc.zip")) as reader:
+        export_folder(reader, folder / "model")
+        export_chain(reader, folder / CHAIN, payloads=False)
+        facts |= {"chain": get_chain_id(reader.genesis).hex(), "protocol": reader.genesis.version}
+    facts |= {"release": __version__, "layouts": describe_layouts(*PERMANENT), "wording": list_wording()}
+    (folder / "facts.json").write_text(json.dumps(facts, indent=1))
+
+
+def _pack(folder, path, compression):
+    with zipfile.ZipFile(path, "w", compression) as archive:
+        for file in sorted(folder.rglob("*")):
+            archive.write(file, file.relative_to(folder))
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as scratch:
+        make_files(Path(scratch, "files"))
+        _pack(Path(scratch, "files"), Path(scratch, "files.zip"), zipfile.ZIP_DEFLATED)
+        shutil.copy(Path(scratch, "files.zip"), FOLDER / f"{__version__}.zip")

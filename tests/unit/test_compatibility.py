@@ -1,0 +1,204 @@
+"""The files of every release are read by every later one. Old, unknown and forged data get different answers."""
+
+import json
+import shutil
+import zipfile
+from dataclasses import dataclass, field, replace
+from typing import Literal
+
+import pytest
+
+from flobc.errors import UnknownVersionError
+from flobc.protocol.blocks import Reason
+from flobc.protocol.encoding import U16, U32, Key, compute_digest, decode, encode
+from flobc.protocol.layouts import describe_layouts, get_class
+from flobc.protocol.releases import LAYOUTS, RELEASES
+from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
+from flobc.site.directory import SiteDirectory
+from flobc.site.doctor_checks import examine_site
+from flobc.site.requests import RestoreAccount
+from flobc.version import __version__
+from tests.releases import later_release
+from tests.releases.checks import changed, check_files, flobc
+from tests.releases.files import FOLDER, make_files
+from tests.releases.sites import read_facts, stored_sites
+from tests.support.studies import CODE
+from tools.version import VERSIONED, list_changes
+
+DOCUMENTS = {
+    "model/flobc.json": "verify model",
+    "results/flobc-results.json": "verify results",
+    "results/study.json": "verify results",
+    "results/model/flobc.json": "verify results",
+    "results/model/study.json": "verify results/model",
+    "federation.json": "federation show federation.json",
+    "sites/east/east.card": "federation new other sites/east/east.card --kafka kafka:9092",
+}
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("release") / "files"
+    make_files(folder)
+    return folder
+
+
+@pytest.fixture
+def files(made, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(made, tmp_path / "files"))
+    return tmp_path / "files"
+
+
+def set_keys(**keys):
+    return lambda data: json.dumps(json.loads(data) | keys).encode()
+
+
+def set_version(version):
+    return lambda genesis: version.to_bytes(2) + genesis[2:]
+
+
+@pytest.mark.slow
+def test_the_files_of_all_releases_are_read(tmp_path):
+    """CHAIN-40, STUDY-16."""
+    assert {path.stem for path in FOLDER.glob("*.zip")} == set(RELEASES)
+    for release in RELEASES:
+        shutil.unpack_archive(FOLDER / f"{release}.zip", tmp_path / release)
+        check_files(tmp_path / release)
+
+
+def test_released_layouts_stay():
+    """CHAIN-31, CHAIN-40."""
+    current = describe_layouts(*VERSIONED)
+    assert LAYOUTS.get(PROTOCOL_VERSION, current) == current, "a changed layout needs a new PROTOCOL_VERSION"
+    for layouts in LAYOUTS.values():
+        for name, members in layouts.items():
+            if members[0].split()[1].isdecimal():
+                assert set(members) <= set(current[name]), "a member of an enumeration keeps its name and its number"
+
+
+@pytest.mark.slow
+def test_a_later_release_takes_over_one_site_after_another(files, tmp_path):
+    """CHAIN-40, STUDY-10, STUDY-16."""
+    later = later_release.write_source(tmp_path / "later")
+    later_release.run_step(later, "north", files)
+
+    needs = f"protocol version {PROTOCOL_VERSION + 1}, which is unknown"
+    with stored_sites(files, ["east", "south", "west"]) as sites:
+        south = sites["south"]
+        assert list(south.runner.running) == ["running"]
+        assert south.overview.datasets["genomes"].spent == read_facts(files)["epsilon"], "no standing consent"
+        assert any(needs in item.message for item in examine_site(south.overview, sites.now_s))
+        assert "already a study later" in south.ask(sites.build_proposal("later"))
+        assert south.ask(sites.build_proposal("earlier", files=CODE)) == ""
+    assert needs in flobc("study", "show", "later", "--dir", "sites/south", code=6)
+    assert f"needs FLoBC {later_release.VERSION} or later" in flobc("verify", "private-north", code=6)
+    with pytest.raises(UnknownVersionError, match="Nothing was changed, because the study later"):
+        SiteDirectory(files / "sites" / "north").read_state()
+
+    (files / "sites" / "north" / "state.json").rename("state.json")
+    with stored_sites(files, ["north"]) as sites:
+        assert needs in sites["north"].ask(RestoreAccount("north")), "it cannot charge what it cannot read"
+    shutil.move("state.json", files / "sites" / "north" / "state.json")
+    later_release.run_step(later, "all", files)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "command"), DOCUMENTS.items())
+def test_a_later_format_is_unknown_and_names_its_release(files, name, command):
+    """CHAIN-40."""
+    keys = json.loads((files / name).read_text())
+    assert (keys["version"], keys["release"]) == (FORMATS[keys["format"]], __version__)
+    with changed(files / name, set_keys(version=keys["version"] + 1, release="99.1.0", more=1)):
+        said = flobc(*command.split(), code=6)
+    assert "is unknown and needs FLoBC 99.1.0 or later" in said
+    assert "damaged" not in said
+
+
+@pytest.mark.slow
+def test_invalid_claim_of_another_version_is_never_a_success(files):
+    """CHAIN-40: the chain id tells a forgery from another release."""
+    for version, code, words in ((7, 5, "no release has"), (PROTOCOL_VERSION + 1, 6, "needs a later release")):
+        with changed(files / "model" / "genesis", set_version(version)):
+            assert words in flobc("verify", "model", code=code)
+            assert "not the expected" in flobc("verify", "model", "--chain-id", read_facts(files)["chain"], code=3)
+    for version in (0, "1", 1.0, None):
+        with changed(files / "model" / "flobc.json", set_keys(version=version)):
+            flobc("verify", "model", code=3)
+    with (
+        changed(files / "results" / "flobc-results.json", set_keys(release="0.0.1")),
+        changed(files / "results" / "tables" / "performance.csv", lambda table: table.replace(b"0.", b"1.", 1)),
+    ):
+        assert "performance.csv differs" in flobc("verify", "results", code=3)
+
+
+@pytest.mark.slow
+def test_a_later_export_or_run_is_unknown(files):
+    """CHAIN-40."""
+    with zipfile.ZipFile("chain.flobc.zip") as export:
+        export.extractall("run")
+    manifest = (files / "run" / "manifest.json").read_bytes()
+    assert json.loads(manifest)["release"] == __version__
+    with zipfile.ZipFile("later.zip", "w") as later:
+        later.writestr("manifest.json", set_keys(version=FORMATS["flobc-chain"] + 1)(manifest))
+    assert "of the format flobc-chain, which is unknown" in flobc("verify", "later.zip", code=6)
+    (files / "run" / "settings.json").write_text(json.dumps({"version": FORMATS["flobc-run"] + 1}))
+    for command in ("verify run", "status run", "run --dir run", "down --dir run"):
+        assert "of the format flobc-run, which is unknown" in flobc(*command.split(), code=6)
+    (files / "run" / "system.json").write_text("{}")
+    assert "of the format flobc-run, which is unknown" in flobc("status", "run", code=6)
+
+
+@pytest.mark.slow
+def test_a_site_does_not_touch_the_state_of_a_later_format(files):
+    """STUDY-16."""
+    with (
+        changed(files / "sites" / "south" / "state.json", set_keys(version=FORMATS["flobc-site"] + 1, more=1)),
+        pytest.raises(UnknownVersionError, match="flobc-site"),
+    ):
+        SiteDirectory(files / "sites" / "south").read_state()
+
+
+def test_an_earlier_layout_keeps_its_bytes_and_gets_todays_defaults(monkeypatch):
+    """CHAIN-40."""
+
+    @dataclass(frozen=True)
+    class Gone:
+        by_key: dict[Key, tuple[U16, ...]]
+
+    @dataclass(frozen=True)
+    class Before:
+        mode: Literal["old", "other"]
+        gone: Gone | None
+        count: U16
+        reason: Reason
+
+    @dataclass(frozen=True)
+    class Today:
+        count: U32
+        reason: Reason
+        mode: Literal["other"]
+        added: U16 = 7
+        more: tuple[U16, ...] = field(default_factory=tuple)
+
+        @property
+        def total(self):
+            return self.count + self.added + len(self.more)
+
+    Before.__name__ = "Today"
+    monkeypatch.setitem(LAYOUTS, 1, describe_layouts(Before))
+    before = Before("old", Gone({bytes(32): (1, 2)}), 3, Reason.FAULT)
+    read = decode(get_class(Today, 1), encode(before))
+    assert isinstance(read, Today)
+    assert (read.total, read.mode, read.reason) == (10, "old", Reason.FAULT)
+    assert compute_digest(replace(read, count=4)) == compute_digest(replace(before, count=4))
+
+
+def test_the_version_is_set_in_every_file_that_names_an_image(monkeypatch, tmp_path):
+    (tmp_path / "CHANGELOG.md").write_text("## Unreleased\n")
+    monkeypatch.setattr("tools.version.CHANGELOG", tmp_path / "CHANGELOG.md")
+    changes = {path.as_posix(): text for path, text in list_changes("99.0.0")}
+    assert sum('appVersion: "99.0.0"' in text and "\nversion: 99.0.0\n" in text for text in changes.values()) == 2
+    assert "## 99.0.0\n" in changes.values()
+    assert not [name for name, text in changes.items() if f":{__version__}" in text or f"{__version__}-cuda" in text]
+    with pytest.raises(ValueError, match="is no version"):
+        list(list_changes("v1"))

@@ -1,0 +1,104 @@
+"""Set the version of the next release everywhere, and store what later releases must read.
+
+Usage: python -m tools.version VERSION
+
+A version without a tag can be set again, which replaces its stored files.
+"""
+
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from flobc.protocol.best_model import BestModel
+from flobc.protocol.blocks import Block
+from flobc.protocol.layouts import describe_layouts
+from flobc.protocol.releases import LAYOUTS, RELEASES
+from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION, RELEASE
+from flobc.studies.records import Proposal
+from flobc.version import __version__
+from tools.generated import ROOT
+
+VERSIONED = (Proposal, Block, Checkpoint, BestModel)
+"""The classes that a model's or a study's folder holds, in the layouts of its protocol version."""
+RECORD = "flobc/protocol/releases.py"
+CHANGELOG = "CHANGELOG.md"
+_UNRELEASED = "## Unreleased\n"
+_NAMING = ("README.md", "flobc/version.py", "charts/*/Chart.yaml", "charts/*/ci/*.yaml", "docs/**/*.md")
+_BEFORE_VERSION = r'(__version__ = "|appVersion: "|flobc-[$\w]+:|TAG=|the tag `)'
+_GENERATORS = ("tools.docs", "tools.charts", "tests.releases.files")
+
+
+def build_record(text: str, version: str) -> str:
+    """Return the text of ``RECORD`` with this source as the release ``version``. **Raises** ValueError."""
+    earlier = {name: versions for name, versions in RELEASES.items() if name != version}
+    if any(_parse(name) > _parse(version) for name in earlier):
+        raise ValueError(f"The release {list(earlier)[-1]} is later than {version}; choose a higher version.")
+    layouts = {number: LAYOUTS[number] for number in (versions["protocol"] for versions in earlier.values())}
+    current = describe_layouts(*VERSIONED)
+    if layouts.setdefault(PROTOCOL_VERSION, current) != current:
+        raise ValueError(f"The layouts differ from those of protocol version {PROTOCOL_VERSION}; raise it.")
+    releases = {**earlier, version: {"protocol": PROTOCOL_VERSION, **FORMATS}}
+    for name, value in (("RELEASES", releases), ("LAYOUTS", layouts)):
+        code = json.dumps(value).replace("[", "(").replace("]", ",)")
+        code = re.sub(r'"(\d+)":', r"\1:", code)
+        text = re.sub(rf'(?ms)^({name}: [^=]*= ).*?(?=\n""")', rf"\g<1>{code}", text, count=1)
+    command = [sys.executable, "-m", "ruff", "format", "--stdin-filename", RECORD]
+    return subprocess.run(command, input=text, capture_output=True, text=True, check=True, cwd=ROOT).stdout
+
+
+def list_changes(version: str) -> Iterator[tuple[Path, str]]:
+    """Yield each file that names the version, with its new text. **Raises** ValueError."""
+    if not RELEASE.fullmatch(version):
+        raise ValueError(f"{version!r} is no version; write for example: make version VERSION=1.2.0")
+    yield ROOT / RECORD, build_record((ROOT / RECORD).read_text(), version)
+    changelog = (ROOT / CHANGELOG).read_text()
+    heading = f"## {version}\n"
+    if (_UNRELEASED in changelog) == (heading in changelog):
+        raise ValueError(f"{CHANGELOG} needs exactly one of the sections Unreleased and {version}.")
+    yield ROOT / CHANGELOG, changelog.replace(_UNRELEASED, heading)
+    for path in (path for pattern in _NAMING for path in sorted(ROOT.glob(pattern))):
+        text = re.sub(rf"{_BEFORE_VERSION}{re.escape(__version__)}\b", rf"\g<1>{version}", path.read_text())
+        if path.name == "Chart.yaml":
+            text = re.sub(r"(?m)^version: .*", f"version: {version}", text)
+        if text != path.read_text():
+            yield path, text
+
+
+def _parse(version: str) -> tuple[int, ...]:
+    return tuple(map(int, version.split(".")))
+
+
+def _git(*words: str) -> str:
+    return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+
+
+def main(version: str) -> int:
+    """Set the version. Return 1, with all files as they were, if that is impossible."""
+    try:
+        changes = dict(list_changes(version))
+        if _git("tag", "--list", f"v{version}"):
+            raise ValueError(f"The release {version} has a tag, so its files stay; choose a higher version.")
+        if _git("status", "--porcelain", "--untracked-files=no"):
+            raise ValueError("The repository has changes; commit them, so that the version gets a commit of its own.")
+    except ValueError as error:
+        print(error, file=sys.stderr)
+        return 1
+    for path, text in changes.items():
+        path.write_text(text)
+    for module in _GENERATORS:  # in new processes, which import the new version
+        if subprocess.run([sys.executable, "-m", module], cwd=ROOT, check=False).returncode:
+            _git("checkout", "--", ".")
+            print(f"{module} has failed, so the version is still {__version__}.", file=sys.stderr)
+            return 1
+    print(
+        f"The version is {version}. Commit it with tests/releases/{version}.zip, and run make release-check."
+    )
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main("".join(sys.argv[1:])))
