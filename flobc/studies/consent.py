@@ -595,6 +595,8 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
     dataset = site.policy.datasets.get(name)
     if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
         return []
+    if not is_current(study.proposal.genesis.version):
+        return []
     approval = (name, _name_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
     return [

@@ -86,14 +86,22 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     validate_text("the purpose", proposal.purpose)
     _validate_sites(proposal, version)
     _validate_files(proposal)
-    genesis = proposal.genesis
-    validate_text("the genesis", genesis.name + genesis.task + genesis.training)
-    if is_current(genesis.version):  # the sites that consented to an earlier one have judged it by its own rules
+    _validate_readable(proposal)
+    if is_current(proposal.genesis.version):  # the sites have judged an earlier one by its own rules
         _validate_agreements(proposal)
         _validate_rules(proposal, version)
         _validate_task(proposal)
     _validate_design(proposal)
     return ProposedStudy(record, proposal, version)
+
+
+def _validate_readable(proposal: Proposal) -> None:
+    genesis = proposal.genesis
+    validate_text("the genesis", genesis.name + genesis.task + genesis.training)
+    limit = _MAX_TASK_CHARACTERS
+    require(len(genesis.task) <= limit, f"the task's name has more than {limit} characters")
+    find_options(proposal)
+    decode_train_settings(genesis.training)
 
 
 def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
@@ -194,7 +202,6 @@ def _is_utf8(source: bytes) -> bool:
 
 def _validate_task(proposal: Proposal) -> None:
     task = proposal.genesis.task
-    require(len(task) <= _MAX_TASK_CHARACTERS, f"the task's name has more than {_MAX_TASK_CHARACTERS} characters")
     validate_paths(task)
     kind, _, rest = task.partition(":")
     data = find_options(proposal)

@@ -12,17 +12,19 @@ from flobc.errors import UnknownVersionError
 from flobc.protocol.blocks import Reason
 from flobc.protocol.encoding import U16, U32, Key, compute_digest, decode, encode
 from flobc.protocol.layouts import describe_layouts, get_class
+from flobc.protocol.params import PrivacyParams
 from flobc.protocol.releases import LAYOUTS, RELEASES
 from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
 from flobc.site.directory import SiteDirectory
 from flobc.site.doctor_checks import examine_site
 from flobc.site.requests import RestoreAccount
+from flobc.studies.records import sign_record
 from flobc.version import __version__
 from tests.releases import later_release
 from tests.releases.checks import changed, check_files, flobc
 from tests.releases.files import FOLDER, make_files
 from tests.releases.sites import read_facts, stored_sites
-from tests.support.studies import CODE
+from tests.support.studies import CODE, GENESIS
 from tools.version import VERSIONED, list_changes
 
 DOCUMENTS = {
@@ -156,6 +158,27 @@ def test_a_site_does_not_touch_the_state_of_a_later_format(files):
         pytest.raises(UnknownVersionError, match="flobc-site"),
     ):
         SiteDirectory(files / "sites" / "south").read_state()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_state_lost", [False, True])
+def test_invalid_params_of_an_old_proposal_neither_run_nor_blind_a_site(files, monkeypatch, is_state_lost):
+    """STUDY-16: nobody checks their ranges."""
+    monkeypatch.setitem(LAYOUTS, 1, describe_layouts(*VERSIONED))
+    if is_state_lost:  # the site then declines nothing
+        (files / "sites" / "south" / "state.json").unlink()
+    with stored_sites(files, ["south"]) as sites:
+        north = SiteDirectory(files / "sites" / "north").load_secrets().identity
+        for name, noise in (("little", 1), ("much", 2**64 - 1)):
+            params = replace(GENESIS.params, privacy=PrivacyParams(noise, 0, 0))
+            genesis = replace(GENESIS, version=1, params=params)
+            proposal = sites.build_proposal(name, genesis=genesis, dataset="genomes", rounds=2**32 - 1)
+            sites.broker.open("board").append(b"", encode(sign_record(north, sites.federation.id, proposal)))
+        sites.settle()
+        for name in ("little", "much"):
+            assert sites["south"].get_answer(name).startswith("waiting" if is_state_lost else "declined: the study has")
+            assert name not in sites["south"].runner.starts
+    assert "much north genomes" in flobc("study", "show", "--dir", "sites/south")
 
 
 def test_an_earlier_layout_keeps_its_bytes_and_gets_todays_defaults(monkeypatch):
