@@ -37,6 +37,9 @@ def build_record(text: str, version: str) -> str:
     earlier = {name: versions for name, versions in RELEASES.items() if name != version}
     if any(_parse(name) > _parse(version) for name in earlier):
         raise ValueError(f"The release {list(earlier)[-1]} is later than {version}; choose a higher version.")
+    for name, versions in earlier.items():
+        if _parse(name)[0] == _parse(version)[0] and versions["protocol"] != PROTOCOL_VERSION:
+            raise ValueError(f"The release {name} has another protocol version; choose a new major version.")
     layouts = {number: LAYOUTS[number] for number in (versions["protocol"] for versions in earlier.values())}
     current = describe_layouts(*VERSIONED)
     if layouts.setdefault(PROTOCOL_VERSION, current) != current:
@@ -95,7 +98,7 @@ def main(version: str) -> int:
             print(f"{module} has failed, so the version is still {__version__}.", file=sys.stderr)
             return 1
     print(
-        f"The version is {version}. Commit it with tests/releases/{version}.zip, and run make release-check."
+        f"The version is {version}. Commit it with the new file in tests/releases, and run make release-check."
     )
     return 0
 

@@ -1,4 +1,4 @@
-"""Make the files of this release that every later one must read, and store them as ``VERSION.zip``.
+"""Make the files of this release that every later one must read, and store them as ``VERSION.tar.xz``.
 
     python -m tests.releases.files
 
@@ -131,7 +131,7 @@ def _finish(sites, settings, task, prepared, proof):
             signed.save(last[trainer.public_key])
             figures = draw_figures("binary", 200, seed=seed)
             (work / MEASUREMENT).write_text(SiteMeasurement(figures=figures).model_dump_json())
-            _pack(result, work / RESULT, zipfile.ZIP_STORED)
+            _pack(result, work / RESULT)
     sites.settle()
     sites.settle()
 
@@ -170,8 +170,8 @@ def make_files(folder: Path) -> None:
     (folder / "facts.json").write_text(json.dumps(facts, indent=1))
 
 
-def _pack(folder, path, compression):
-    with zipfile.ZipFile(path, "w", compression) as archive:
+def _pack(folder, path):
+    with zipfile.ZipFile(path, "w") as archive:
         for file in sorted(folder.rglob("*")):
             archive.write(file, file.relative_to(folder))
 
@@ -179,5 +179,5 @@ def _pack(folder, path, compression):
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
         make_files(Path(scratch, "files"))
-        _pack(Path(scratch, "files"), Path(scratch, "files.zip"), zipfile.ZIP_DEFLATED)
-        shutil.copy(Path(scratch, "files.zip"), FOLDER / f"{__version__}.zip")
+        packed = shutil.make_archive(f"{scratch}/files", "xztar", f"{scratch}/files", owner="root", group="root")
+        shutil.copy(packed, FOLDER / f"{__version__}.tar.xz")

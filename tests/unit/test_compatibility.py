@@ -62,9 +62,9 @@ def set_version(version):
 @pytest.mark.slow
 def test_the_files_of_all_releases_are_read(tmp_path):
     """CHAIN-40, STUDY-16."""
-    assert {path.stem for path in FOLDER.glob("*.zip")} == set(RELEASES)
+    assert {path.name.removesuffix(".tar.xz") for path in FOLDER.glob("*.tar.xz")} == set(RELEASES)
     for release in RELEASES:
-        shutil.unpack_archive(FOLDER / f"{release}.zip", tmp_path / release)
+        shutil.unpack_archive(FOLDER / f"{release}.tar.xz", tmp_path / release)
         check_files(tmp_path / release)
 
 
