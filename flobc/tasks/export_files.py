@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flobc.data.task_uri import ENCODING
-from flobc.errors import DataError
+from flobc.errors import DataError, VersionError
+from flobc.protocol.versions import read_format
 
 if TYPE_CHECKING:
     from torch import nn
@@ -19,11 +20,15 @@ def read_exported_encoding(path: Path) -> dict[str, Any]:
 
     try:
         if path.is_dir():
-            encoding = json.loads((path / "flobc.json").read_bytes()).get(ENCODING)
+            manifest = json.loads((path / "flobc.json").read_bytes())
+            read_format("flobc-model", manifest, str(path))
+            encoding = manifest.get(ENCODING)
         else:
             with safe_open(path, "np") as file:
                 names = file.keys()
                 encoding = json.loads(file.get_tensor(ENCODING).tobytes()) if ENCODING in names else None
+    except VersionError:
+        raise
     except Exception as error:  # the library has error classes of its own
         raise _build_unreadable(path, error) from error
     if encoding is None:

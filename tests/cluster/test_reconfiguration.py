@@ -5,6 +5,7 @@ What a step costs is printed, not asserted: a busy machine is not a failing test
 
 from __future__ import annotations
 
+import base64
 import itertools
 import json
 import statistics
@@ -180,6 +181,29 @@ def test_invalid_a_refused_upgrade_changes_nothing(small: Release, values: list[
         small.set_values(*values)
     small.wait_for_blocks()
     assert (small.list_ready("validator"), read_head(small).configured_at) == before
+
+
+def test_invalid_upgrade_to_another_protocol_changes_no_pod(small: Release, tmp_path: Path) -> None:
+    """CHAIN-31. In place of images of a later release, the stored genesis gets an earlier version."""
+    stored = small.cluster.read(f"configmap/{small.name}-chain", "--namespace", small.namespace)
+    stored["metadata"] = {key: stored["metadata"].get(key) for key in ("name", "labels", "annotations")}
+
+    def store(genesis: bytes) -> None:
+        item = stored | {"binaryData": {"genesis": base64.b64encode(genesis).decode()}}
+        (tmp_path / "chain.json").write_text(json.dumps(item))
+        small.kubectl("replace", "--force", "--filename", str(tmp_path / "chain.json"))
+
+    before = small.list_ready("validator")
+    genesis = base64.b64decode(stored["binaryData"]["genesis"])
+    store((1).to_bytes(2) + genesis[2:])
+    try:
+        with pytest.raises(RuntimeError, match="genesis"):
+            small.set_values("logLevel=DEBUG")
+        assert "the old protocol version 1," in small.kubectl("logs", f"job/{small.name}-genesis")
+    finally:
+        store(genesis)
+    small.wait_for_blocks()
+    assert small.list_ready("validator") == before
 
 
 def test_helm_test_passes_after_refused_upgrades(small: Release) -> None:

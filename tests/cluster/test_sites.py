@@ -332,3 +332,25 @@ def test_an_upgrade_keeps_waiting_requests_and_changes_the_policy(federation: Fe
     install(federation, "west", "upgrade")
     federation.wait_until("west has three slots", lambda: getattr(federation.read_overview("west"), "slots", 0) == 3)
     assert release.cluster.read("configmap/west-site-decisions", "--namespace", NAMESPACE)["data"] == {"unread": "kept"}
+
+
+def test_invalid_upgrade_that_would_end_a_study_changes_no_pod(federation: Federation) -> None:
+    """STUDY-16. In place of an image of a later release, the site's state gets a running study of an earlier one."""
+    release = federation.kafka
+    age = (
+        "import json; state = json.load(open('/site/kept.json')); "
+        "state['participations'][0].update(protocol=1, end=None); json.dump(state, open('/site/state.json', 'w'))"
+    )
+    pod = ("pod/south-site-0", "--namespace", NAMESPACE)
+    before = release.cluster.read(*pod)["metadata"]["uid"]
+    policy = federation.folder / "south" / "site.yaml"
+    policy.write_text(policy.read_text().replace("slots: 2", "slots: 3"))
+    federation.run_at("south", "cp", "/site/state.json", "/site/kept.json")
+    federation.run_at("south", "python", "-c", age)
+    with pytest.raises(RuntimeError, match="south-site-upgrade"):
+        install(federation, "south", "upgrade")
+    assert "while it runs table, so nothing was changed" in release.kubectl("logs", "job/south-site-upgrade")
+    assert release.cluster.read(*pod)["metadata"]["uid"] == before
+    federation.run_at("south", "cp", "/site/kept.json", "/site/state.json")
+    install(federation, "south", "upgrade")
+    federation.wait_until("south has three slots", lambda: getattr(federation.read_overview("south"), "slots", 0) == 3)

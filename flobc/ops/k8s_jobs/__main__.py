@@ -22,7 +22,7 @@ from flobc.errors import FlobcError, TransientError
 
 JOBS = {
     "publish-genesis": "genesis:publish_genesis",
-    "check-genesis": "genesis:check_genesis",
+    "check-genesis": "upgrade_check:check_genesis",
     "build-first-model": "genesis:build_first_model",
     "approve-values": "reconfiguration:approve_values",
     "await-values": "reconfiguration:await_values",

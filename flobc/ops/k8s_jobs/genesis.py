@@ -19,12 +19,13 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.config.directories import get_data_directory
-from flobc.errors import RemoteProtocolError, TransientError, UsageError
+from flobc.errors import TransientError, UsageError
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
+from flobc.ops.k8s_jobs.upgrade_check import require_supported
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
@@ -47,7 +48,7 @@ def publish_genesis(options: Sequence[str]) -> None:
     config_map = client.find("configmaps", chain)
     if config_map is not None:
         require_same_chain(chain, config_map.annotations.get(OPTIONS), options)
-        stored = _require_supported(config_map.entries["genesis"], chain)
+        stored = require_supported(config_map.entries["genesis"], chain)
         validate_same_code(stored.task, stored.code)  # before any pod is replaced
         print("the chain exists already")
         return
@@ -64,28 +65,6 @@ def publish_genesis(options: Sequence[str]) -> None:
             keep_invitation(client, load_genesis(root), operator, Path(folder))
         annotations = {OPTIONS: " ".join(options), ROUNDS: os.environ.get("ROUNDS", "0")}
         client.create("configmaps", chain, {"genesis": (root / "genesis").read_bytes()}, annotations)
-
-
-def _require_supported(data: bytes, chain: str) -> Genesis:
-    """Return a genesis if this version of FLoBC can continue its chain. **Raises** UsageError."""
-    try:
-        genesis = decode_genesis(data, f"ConfigMap {chain}")
-        validate_genesis(genesis)
-    except (UsageError, RemoteProtocolError) as error:
-        raise UsageError(
-            f"This version of FLoBC cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
-            "Keep the images (image.tag) of the version that runs now, or see the chart's UPGRADING.md."
-        ) from error
-    return genesis
-
-
-def check_genesis(arguments: Sequence[str]) -> None:
-    """Refuse an upgrade to a version that cannot continue the chain. The arguments are GENESIS and its ConfigMap.
-
-    **Raises** UsageError.
-    """
-    if (path := Path(arguments[0])).exists():  # the same upgrade may bring the ConfigMap
-        _require_supported(path.read_bytes(), arguments[1])
 
 
 def _require_provided(client: NamespaceClient) -> None:

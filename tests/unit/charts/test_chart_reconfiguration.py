@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from flobc.ops.k8s_jobs.__main__ import main as run_job
+from flobc.protocol.encoding import encode
 from tests.support.chart import (
     EXAMPLES,
     ROOT,
@@ -14,12 +16,14 @@ from tests.support.chart import (
     get_environment,
     get_pod,
     list_names,
+    load_chart,
     load_values,
     render,
     render_example,
     render_files,
     yaml,
 )
+from tests.support.dialogue import build_genesis
 
 
 def list_templates(items: list[Item]) -> dict[str, Any]:
@@ -80,6 +84,22 @@ def test_a_release_that_did_not_create_its_chain_approves_nothing() -> None:
     genesis = {"create": False, "existingConfigMap": "chain", "invitation": {"existingSecret": "invitation"}}
     assert not list_names(render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}}), "Job")
     assert not list_names(render_example("invited"), "Job")
+
+
+def test_a_release_that_did_not_create_its_chain_checks_it_before_an_upgrade(tmp_path, capsys) -> None:
+    """CHAIN-31."""
+    files = load_chart().render(load_values("invited"), name="r1", namespace="prod", is_upgrade=True)
+    account, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    pod = job["spec"]["template"]["spec"]
+    assert pod["serviceAccountName"] == account["metadata"]["name"]
+    (container,) = pod["containers"]
+    arguments = [container["command"][-1], str(tmp_path / "genesis"), *container["args"][1:]]
+    genesis = encode(build_genesis(1, 1))
+    for data, code in ((genesis, 0), ((1).to_bytes(2) + genesis[2:], 2)):
+        (tmp_path / "genesis").write_bytes(data)
+        assert run_job(arguments) == code
+    assert "nothing was changed. The chain in ConfigMap" in capsys.readouterr().err
 
 
 def test_a_job_that_refuses_is_not_tried_again() -> None:

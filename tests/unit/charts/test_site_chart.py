@@ -3,6 +3,7 @@
 import base64
 import json
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,14 @@ from flobc.studies.policy import parse_policy
 from flobc_site.pod import build_parser
 from tests.support.chart import CHART, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
 from tests.support.cluster.policies import list_rules
-from tests.support.site_chart import SITE_CHART, VALUES, get_study_template, render_site, render_site_files
+from tests.support.site_chart import (
+    SITE_CHART,
+    VALUES,
+    get_study_template,
+    load_site_chart,
+    render_site,
+    render_site_files,
+)
 from tests.support.studies import CARDS, FEDERATION, KEYS
 
 EVERYTHING: Item = {
@@ -237,3 +245,19 @@ def test_the_smallest_number_of_patients_reaches_the_policy() -> None:
     items = render_site(datasets={"patients": {"path": "claim:patients", "min_patients": 11}})
     policy = parse_policy("site.yaml", find(items, "ConfigMap", "south-site")["data"]["site.yaml"])
     assert policy.datasets["patients"].min_patients == 11
+
+
+@pytest.mark.slow
+def test_an_upgrade_first_checks_the_site_s_state_with_the_new_image() -> None:
+    """STUDY-16."""
+    assert not list_names(render_site(), "Job"), "a tool that only renders would run it without a claim"
+    files = load_site_chart().render(VALUES | {"image": {"tag": "next"}}, name="south", is_upgrade=True)
+    job = yaml.safe_load(files["flobc-site/templates/upgrade-check.yaml"])
+    pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate").validate(job, "1.29", strict=True)
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    pod = job["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    assert container["image"] == "flobc-site:next"
+    assert find_spec(container["command"][-1])
+    assert {"name": "site", "mountPath": "/site", "readOnly": True} in container["volumeMounts"]
+    assert {"name": "site", "persistentVolumeClaim": {"claimName": "south-site"}} in pod["volumes"]

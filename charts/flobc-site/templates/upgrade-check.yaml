@@ -1,0 +1,52 @@
+{{- /* Tools that only render the chart would run this hook before the first install, when there is no claim yet. Helm
+       also needs it in the first revision, for a rollback to that one; lookup returns an object if it has a cluster. */ -}}
+{{- if or .Release.IsUpgrade (lookup "v1" "ServiceAccount" .Release.Namespace "") -}}
+{{- $name := include "site.name" . -}}
+# Fails before any pod changes if the new image cannot continue a running study, or cannot read the site's state.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-upgrade
+  labels: {{- include "site.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {{- include "site.selector" (dict "root" . "role" "upgrade") | nindent 8 }}
+    spec:
+      {{- include "site.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}-study
+      automountServiceAccountToken: false
+      restartPolicy: Never
+      securityContext: {{- include "site.user" . | nindent 8 }}
+      {{- if eq .Values.storage.accessMode "ReadWriteOnce" }}
+      # On the site's node. The term matches this pod too, so it runs on any node if the site has no pod.
+      affinity:
+        podAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: flobc-site
+                  app.kubernetes.io/instance: {{ .Release.Name | quote }}
+      {{- end }}
+      containers:
+        - name: upgrade
+          {{- include "site.image" . | nindent 10 }}
+          command: [python, -m, flobc_site.upgrade_check]
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext: {{ include "site.restricted" . }}
+          resources: {{ toJson .Values.site.resources }}
+          volumeMounts:
+            - {name: site, mountPath: /site, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: site
+          persistentVolumeClaim: {claimName: {{ include "site.claim" . | quote }}}
+        - name: tmp
+          emptyDir: {}
+{{- end }}

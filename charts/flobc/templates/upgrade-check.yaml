@@ -1,0 +1,44 @@
+{{- /* If the release has created its chain, the genesis Job makes this check. */ -}}
+{{- $role := include "flobc.roles" . | fromYamlArray | first -}}
+{{- $hasHooks := or .Release.IsUpgrade (not (include "flobc.isRenderOnly" .)) -}}
+{{- if and $hasHooks (not .Values.genesis.create) (has $role (list "trainer" "validator" "ledger" "explorer")) -}}
+{{- $name := printf "%s-genesis" (include "flobc.name" .) -}}
+{{- $ids := dict "root" . "role" "genesis" -}}
+{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name | quote }}
+  labels: {{- include "flobc.labels" $ids | nindent 4 }}
+  annotations: {{- merge (dict "helm.sh/hook-weight" "-10") $hook | toYaml | nindent 4 }}
+automountServiceAccountToken: false
+---
+# Fails before any pod changes if the new images cannot continue the chain.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name | quote }}
+  labels: {{- include "flobc.labels" $ids | nindent 4 }}
+  annotations: {{- merge (dict "helm.sh/hook-output-log-policy" "hook-failed") $hook | toYaml | nindent 4 }}
+spec:
+  {{- include "flobc.job" . | nindent 2 }}
+  podFailurePolicy: {{- include "flobc.refusal" "genesis" | nindent 4 }}
+  template:
+    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
+    spec:
+      {{- include "flobc.pod" (dict "root" . "role" "genesis" "user" 10001) | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: genesis
+          image: {{ include "flobc.image" (dict "root" . "role" $role) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [python, -m, flobc.ops.k8s_jobs, check-genesis]
+          args: [/chain/genesis, {{ include "flobc.chainMap" . | quote }}]
+          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          resources: {{- toYaml .Values.genesis.resources | nindent 12 }}
+          volumeMounts:
+            - {name: chain, mountPath: /chain, readOnly: true}
+      volumes:
+        - name: chain
+          configMap: {name: {{ include "flobc.chainMap" . | quote }}, optional: true}
+{{- end }}

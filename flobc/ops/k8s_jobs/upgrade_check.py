@@ -1,0 +1,31 @@
+"""Refuses an upgrade to a version of FLoBC that cannot continue the release's chain. Every image can run this."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from flobc.errors import RemoteProtocolError, UsageError
+from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
+
+
+def require_supported(data: bytes, chain: str) -> Genesis:
+    """Return a genesis if this version of FLoBC can continue its chain. **Raises** UsageError."""
+    try:
+        genesis = decode_genesis(data, f"ConfigMap {chain}")
+        validate_genesis(genesis)
+    except (UsageError, RemoteProtocolError) as error:
+        raise UsageError(
+            f"This version of FLoBC cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
+            "Keep the images (image.tag) of the version that runs now, or see the chart's UPGRADING.md."
+        ) from error
+    return genesis
+
+
+def check_genesis(arguments: Sequence[str]) -> None:
+    """Refuse an upgrade to a version that cannot continue the chain. The arguments are GENESIS and its ConfigMap.
+
+    **Raises** UsageError.
+    """
+    if (path := Path(arguments[0])).exists():  # the same upgrade may bring the ConfigMap
+        require_supported(path.read_bytes(), arguments[1])
