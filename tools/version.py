@@ -97,9 +97,7 @@ def main(version: str) -> int:
             _git("checkout", "--", ".")
             print(f"{module} has failed, so the version is still {__version__}.", file=sys.stderr)
             return 1
-    print(
-        f"The version is {version}. Commit it with the new file in tests/releases, and run make release-check."
-    )
+    print(f"The version is {version}. Commit it with the new file in tests/releases, and run make release-check.")
     return 0
 
 

@@ -70,6 +70,7 @@ PAGE_SOURCES = (
 _ROUNDS = 2
 _TASK = "synthetic:examples=400,features=2,classes=2"
 _POLICY = """\
+slots: 2
 datasets:
   patients: {path: /patients, approve: [{code: none}]}
   genomes: {path: /genomes, validation: /public, epsilon: 8, approve: [{code: none}]}

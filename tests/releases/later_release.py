@@ -36,6 +36,8 @@ _CHANGES = (
     ("protocol/genesis.py", r"(?=    metric: ChainMetric \| None)", '    note: str = "later"\n'),
     ("protocol/blocks.py", r"(?<=    next_configuration: Configuration \| None = None\n)", "    spare: U8 = 1\n"),
     ("protocol/blocks.py", r"(?<=    clip: U32 = FACTOR_ONE\n)", "    spare: U16 = 2\n"),
+    ("adapters/grpc/clients.py", r"(?<=    walk.skip_configuration\(\)\n)", "    walk.skip(1)\n"),
+    ("adapters/grpc/clients.py", r"(?m)^DECISION_BYTES = ", "DECISION_BYTES = 2 + "),
     ("protocol/versions.py", r'"flobc-results": \d+', f'"flobc-results": {_WORDING}'),
     ("report/results.html.jinja", r"<b>Purpose\.</b>", "<b>Aim of the study.</b>"),
     ("results/methods.py", r"Each example counted as one patient\.", "One example stood for one patient."),

@@ -68,6 +68,12 @@ def test_the_files_of_all_releases_are_read(tmp_path):
         check_files(tmp_path / release)
 
 
+@pytest.mark.slow
+def test_this_release_reads_its_own_files(files):
+    """CHAIN-40, STUDY-16."""
+    check_files(files)
+
+
 def test_released_layouts_stay():
     """CHAIN-31, CHAIN-40."""
     current = describe_layouts(*VERSIONED)
