@@ -22,7 +22,7 @@ spec:
       serviceAccountName: {{ $name }}-study
       automountServiceAccountToken: false
       restartPolicy: Never
-      securityContext: {{- include "site.user" . | nindent 8 }}
+      securityContext: {{ toJson .Values.podSecurityContext }}
       {{- if eq .Values.storage.accessMode "ReadWriteOnce" }}
       # On the site's node. The term matches this pod too, so it runs on any node if the site has no pod.
       affinity:
@@ -39,7 +39,7 @@ spec:
           {{- include "site.image" . | nindent 10 }}
           command: [python, -m, flobc_site.upgrade_check]
           terminationMessagePolicy: FallbackToLogsOnError
-          securityContext: {{ include "site.restricted" . }}
+          securityContext: {{ toJson .Values.containerSecurityContext }}
           resources: {{ toJson .Values.site.resources }}
           volumeMounts:
             - {name: site, mountPath: /site, readOnly: true}

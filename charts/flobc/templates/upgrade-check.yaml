@@ -26,7 +26,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "genesis" "user" 10001) | nindent 6 }}
+      {{- include "flobc.pod" $ids | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: genesis
@@ -34,7 +34,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [python, -m, flobc.ops.k8s_jobs, check-genesis]
           args: [/chain/genesis, {{ include "flobc.chainMap" . | quote }}]
-          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          securityContext: {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.genesis.resources | nindent 12 }}
           volumeMounts:
             - {name: chain, mountPath: /chain, readOnly: true}
