@@ -25,6 +25,7 @@ from pathlib import Path
 import flobc
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.analysis.delivered_model import choose_height
+from flobc.analysis.site_table import _REMARKS
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.in_process import StoresReader
@@ -66,6 +67,7 @@ PAGE_SOURCES = (
     "results/tables.py",
     "site/study_results.py",
     "studies/recomputing.py",
+    "studies/reports.py",
 )
 _ROUNDS = 2
 _TASK = "synthetic:examples=400,features=2,classes=2"
@@ -83,6 +85,7 @@ def list_wording() -> list[str]:
     for path in (Path(flobc.__file__).parent / name for name in PAGE_SOURCES):
         source = path.read_text()
         texts.update(_list_texts(ast.parse(source)) if path.suffix == ".py" else source.splitlines())
+    texts.update(_REMARKS.values())
     return sorted(text for text in texts if " " in text.strip())
 
 
