@@ -8,7 +8,7 @@ WORKERS ?= 3
 # SKIPS=FILE fails on each skipped test that the file does not list, and prints what the test files cost.
 SKIPS ?=
 ARGS ?=
-TAG ?= $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' flobc/version.py)
+TAG ?= 0.1.0
 TRAINERS ?= 6
 PLAN ?= examples/load/release.yaml
 FLOWER_VENV ?= .venv-flower

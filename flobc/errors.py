@@ -130,7 +130,7 @@ class DataError(UsageError):
 class VersionError(DataError):
     """Data is of another release of FLoBC, which the message names. It was not checked, so it may well be intact."""
 
-    exit_code: int
+    exit_code = 2
 
 
 class OldVersionError(VersionError):

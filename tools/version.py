@@ -27,8 +27,8 @@ VERSIONED = (Proposal, Block, Checkpoint, BestModel)
 RECORD = "flobc/protocol/releases.py"
 CHANGELOG = "CHANGELOG.md"
 _UNRELEASED = "## Unreleased\n"
-_NAMING = ("README.md", "flobc/version.py", "charts/*/Chart.yaml", "charts/*/ci/*.yaml", "docs/**/*.md")
-_BEFORE_VERSION = r'(__version__ = "|appVersion: "|flobc-[$\w]+:|TAG=|the tag `)'
+_NAMING = ("Makefile", "README.md", "flobc/version.py", "charts/*/Chart.yaml", "charts/*/ci/*.yaml", "docs/**/*.md")
+_BEFORE_VERSION = r'(__version__ = "|appVersion: "|flobc-[$\w]+:|TAG=|TAG \?= |the tag `)'
 _GENERATORS = ("tools.docs", "tools.charts", "tests.releases.files")
 
 

@@ -228,6 +228,7 @@ def test_the_version_is_set_in_every_file_that_names_an_image(monkeypatch, tmp_p
     changes = {path.as_posix(): text for path, text in list_changes("99.0.0")}
     assert sum('appVersion: "99.0.0"' in text and "\nversion: 99.0.0\n" in text for text in changes.values()) == 2
     assert "## 99.0.0\n" in changes.values()
+    assert any("\nTAG ?= 99.0.0\n" in text for text in changes.values())
     assert not [name for name, text in changes.items() if f":{__version__}" in text or f"{__version__}-cuda" in text]
     with pytest.raises(ValueError, match="is no version"):
         list(list_changes("v1"))

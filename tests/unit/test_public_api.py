@@ -25,6 +25,7 @@ WITHOUT_ARGUMENTS = (
     "UsageError",
     "DataError",
     "VerificationError",
+    "VersionError",
 )
 """Base classes, a type, an interface, errors, and the settings whose fields docs/reference/parameters.md lists."""
 INTERFACES = [kind.__name__ for kind in CAPABILITIES]
