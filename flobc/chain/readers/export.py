@@ -108,7 +108,7 @@ class ExportReader(ChainReader):
         self._names = self._index()
         manifest = self._read_json(MANIFEST)
         if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
-            raise DataError(f"{path} is not an export of a chain; give a file made by: flobc chain export")
+            raise DataError(f"{path} is not a {FORMAT} export; give a file made by: flobc chain export")
         read_format(FORMAT, manifest, self.name)
         genesis = require_usable(self._read_genesis(find_release(manifest)), self.name)
         self._version = genesis.version
