@@ -22,6 +22,7 @@ from flobc.errors import FlobcError, TransientError
 
 JOBS = {
     "publish-genesis": "genesis:publish_genesis",
+    "check-genesis": "upgrade_check:check_genesis",
     "build-first-model": "genesis:build_first_model",
     "create-keys": "keys:create_keys",
     "approve-values": "reconfiguration:approve_values",
