@@ -302,7 +302,7 @@ def test_the_notes_name_what_is_there_and_what_stays(example: str) -> None:
             if slash and kind in ("statefulset", "deployment", "service"):
                 assert name in list_names(items, {"statefulset": "StatefulSet"}.get(kind, kind.capitalize())), line
     commands = re.findall(r"  flobc (.*) --release r1 -n prod", notes)
-    assert ("chain watch" in commands) == ("r1-flobc-ledger" in list_names(items, "Deployment"))
+    assert ("chain watch" in commands) == any(name.endswith("-ledger") for name in list_names(items, "Deployment"))
     assert "doctor" in commands
     assert len(notes.splitlines()) <= 15
     assert "helm uninstall keeps" in notes
