@@ -148,9 +148,9 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     try:
         release = _read_release(folder)
         genesis = require_usable(load_genesis_file(folder / GENESIS, release, reads_earlier=True), str(folder))
-    except VersionError:
+    except VersionError as error:
         _require_genesis_digest(folder, chain_id)
-        raise
+        raise type(error)(f"{error} Nothing was checked, so it may also be forged.") from error
     require_chain_id(genesis, chain_id)
     height = 0
     try:

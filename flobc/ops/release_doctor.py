@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
-from flobc.errors import FlobcError
-from flobc.ops.doctor import CheckResult, describe_backdoor, describe_health_issue
+from flobc.errors import FlobcError, UsageError
+from flobc.ops.doctor import CheckResult, Level, describe_backdoor, describe_health_issue
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME
 from flobc.text.formatting import show_count
 
@@ -99,8 +99,9 @@ def check_servers(
     ]
     try:
         output = release.run(pod, command, _SERVERS_S)
-    except FlobcError as error:
-        yield CheckResult("problem", "servers and chain", f"not checked: {error}")
+    except FlobcError as error:  # a user's lack of rights is no fault of the release
+        level: Level = "warning" if isinstance(error, UsageError) else "problem"
+        yield CheckResult(level, "servers and chain", f"not checked: {error}")
         return
     try:
         findings = [

@@ -20,13 +20,13 @@ from flobc.config.run_parameters import describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.errors import UsageError
+from flobc.errors import ParameterError, UsageError
 from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.params import PICO, ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
-from flobc.protocol.versions import is_current
+from flobc.protocol.versions import describe_protocol, is_current
 from flobc.results.figures import SiteFigures
 from flobc.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.site.overview import DatasetView, Overview, StudyView
@@ -157,9 +157,7 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
         yield "rounds", f"{proposal.rounds}{'; then each site also trains alone' if proposal.compare_alone else ''}"
         yield "training", _join(_list_training(proposal))
         usual = describe_params(ChainParams())
-        other = {
-            name: value for name, value in describe_params(proposal.genesis.params).items() if value != usual.get(name)
-        }
+        other = {name: value for name, value in _list_rules(proposal).items() if value != usual.get(name)}
         yield "rules", "FLoBC's own" + (f", with {_join(other)}" if other else "")
 
 
@@ -295,7 +293,22 @@ def list_sources(proposal: Proposal) -> dict[str, str]:
 
 
 def _list_training(proposal: Proposal) -> dict[str, str]:
-    return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
+    try:
+        return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
+    except ParameterError:
+        return _refer_to_release(proposal)
+
+
+def _list_rules(proposal: Proposal) -> dict[str, str]:
+    try:
+        return describe_params(proposal.genesis.params)
+    except ParameterError:
+        return _refer_to_release(proposal)
+
+
+def _refer_to_release(proposal: Proposal) -> dict[str, str]:
+    """An earlier protocol version may have had wider ranges, and only its release can describe such values."""
+    return {"values of": describe_protocol(proposal.genesis.version)}
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:
@@ -308,7 +321,7 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "sizes": _join(proposal.sizes) or "none",
         "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
         "held_out": ", ".join(proposal.held_out) or "none",
-        **(_list_training(proposal) | describe_params(proposal.genesis.params) if proposal.rounds else {}),
+        **(_list_training(proposal) | _list_rules(proposal) if proposal.rounds else {}),
     }
 
 

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
 from flobc.protocol.encoding import decode
+from flobc.protocol.versions import is_current
 from flobc.studies.documents import require, validate_names, validate_text
 from flobc.studies.federation import Change, FederationFile, has_quorum, validate_change
 from flobc.studies.proof import StartedStudy, describe_shortage, read_consent, read_start
@@ -91,14 +92,27 @@ class Board:
     last_problem: str | None = None
 
     def find_study(self, name: str) -> BoardStudy | None:
-        """Return the newest study with this name, or None. Only a cancelled study's name can be used again."""
-        return {study.proposed.proposal.name: study for study in self.studies.values()}.get(name)
+        """Return the study with this name, or None. Only a cancelled study's name can be used again.
+
+        Studies of earlier protocol versions can share a name, because the board no longer knows which of them were
+        invalid (STUDY-16). The real one then has the most consents.
+        """
+
+        def rank(study: BoardStudy) -> tuple[int, ...]:
+            if study.cancellation is not None:
+                return (False,)
+            return True, is_current(study.proposed.proposal.genesis.version), len(study.consents)
+
+        named = [study for study in self.studies.values() if study.proposed.proposal.name == name]
+        return max(reversed(named), key=rank, default=None)
 
     def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
         """Yield the study that delivered this one's first model, the study before that one, and so on."""
-        started = {each.proposed.proposal.name: each.started for each in self.studies.values()}
-        while (start := study.proposal.start) and (earlier := started.get(start.study)):
-            yield earlier
+        order = list(self.studies)
+        while (start := study.proposal.start) and (earlier := self.find_study(start.study)) and earlier.started:
+            if study.id in order and order.index(earlier.proposed.id) >= order.index(study.id):
+                return  # studies that share a name could lead in a circle
+            yield earlier.started
             study = earlier.proposed
 
 
@@ -153,6 +167,7 @@ def build_start(study: BoardStudy) -> Start | Stop:
 def _apply_body(board: Board, record: BoardRecord) -> Board:
     if other := find_other_version(record):
         validate_names(other.name)
+        require(board.federation.newest.find_card(record.site), "the proposer is no member")
         return replace(board, other_versions={**board.other_versions, record.digest: other})
     if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
         return _note_consent(board, record) if record.kind == Consent.__name__ else board
@@ -165,8 +180,7 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
 def _note_consent(board: Board, record: BoardRecord) -> Board:
     """Note who consented to a study that this release cannot read, because it may have cost privacy (STUDY-10)."""
     other = board.other_versions[record.study]
-    names = {card.name for version in board.federation.versions if (card := version.find_card(record.site))}
-    other = replace(other, consented=tuple(sorted({*other.consented, *names})))
+    other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
     return replace(board, other_versions={**board.other_versions, record.study: other})
 
 
@@ -198,13 +212,25 @@ def _set_study(board: Board, study: BoardStudy) -> Board:
 def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Board:
     proposed = read_proposal(board.federation, record)
     require(proposed.version == board.federation.newest, "the proposal is for an earlier version of the federation")
-    other = board.find_study(proposal.name)
-    require(other is None or other.cancellation, f"there is already a study {proposal.name}")
-    waiting = sum(study.is_open and study.proposed.record.site == record.site for study in board.studies.values())
-    require(waiting < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {waiting} open proposals")
+    # Otherwise a proposal that its own release refused would now displace a study that has cost privacy.
+    if is_current(proposal.genesis.version):
+        _validate_room(board, proposed)
     if proposal.start is not None and proposal.start.study:
         _validate_origin(proposal, board.find_study(proposal.start.study))
     return _set_study(board, BoardStudy(proposed))
+
+
+def _validate_room(board: Board, proposed: ProposedStudy) -> None:
+    """Check that a proposal's name is free, and that its proposer may open another one."""
+    other = board.find_study(proposed.proposal.name)
+    require(other is None or other.cancellation, f"there is already a study {proposed.proposal.name}")
+    waiting = sum(
+        study.is_open
+        and study.proposed.record.site == proposed.record.site
+        and is_current(study.proposed.proposal.genesis.version)
+        for study in board.studies.values()
+    )
+    require(waiting < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {waiting} open proposals")
 
 
 def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:

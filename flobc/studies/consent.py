@@ -220,10 +220,12 @@ def has_forgotten(state: SiteState, board: Board) -> bool:
 
 
 def find_unknown_consent(state: SiteState, board: Board) -> str | None:
-    """Return why only a later release can restore the site's account, or None."""
-    names = _list_own_names(state, board)
+    """Return why only a later release can restore the site's account, or None.
+
+    A former key does not count. Its thief could name a version that no release ever has, and so stop the site for good.
+    """
     for other in board.other_versions.values():
-        if is_unknown(other.version) and names.intersection(other.consented):
+        if is_unknown(other.version) and state.key in other.consented:
             return f"the site has consented to {other.name}, but {other}"
     return None
 

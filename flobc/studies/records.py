@@ -249,12 +249,12 @@ class OtherVersion:
     Attributes:
         name: The study's name.
         version: Its protocol version.
-        consented: The names of the sites with a Consent to it.
+        consented: The keys of the sites with a Consent to it.
     """
 
     name: str
     version: int
-    consented: tuple[str, ...] = ()
+    consented: tuple[bytes, ...] = ()
 
     def __str__(self) -> str:
         return f"it has {describe_protocol(self.version)}"

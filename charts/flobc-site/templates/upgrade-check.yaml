@@ -14,11 +14,18 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  activeDeadlineSeconds: 270 # before Helm's own timeout, so that the Job's events say why it had no pod
   template:
     metadata:
       labels: {{- include "site.selector" (dict "root" . "role" "upgrade") | nindent 8 }}
     spec:
-      {{- include "site.pod" . | nindent 6 }}
+      {{- $pod := include "site.pod" . | fromYaml }}
+      {{- if and (eq .Values.storage.accessMode "ReadWriteOnce") ((lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name)).spec).nodeName }}
+      {{- /* The volume is on the site's present node, also if the new values move the site, or that node is cordoned. */}}
+      {{- $_ := set $pod "nodeSelector" dict }}
+      {{- $_ := set $pod "tolerations" (list (dict "operator" "Exists")) }}
+      {{- end }}
+      {{- toYaml $pod | nindent 6 }}
       serviceAccountName: {{ $name }}-study
       automountServiceAccountToken: false
       restartPolicy: Never

@@ -211,4 +211,6 @@ def test_the_doctor_checks_servers_and_nodes_from_their_pods(
     assert {check for check, level in levels.items() if level == "problem"} == {"Kafka", "Redis", "trainer 0a1b"}
     assert (levels["heads"], levels["trainer pods"], "torch" in levels) == ("ok", "ok", False)
     api.refusals["exec"] = 403
-    assert "You are not allowed to run a command" in list_findings(capsys, "problem")["servers and chain"]
+    findings = {each["check"]: each for each in ask(capsys, "doctor", *OF_RELEASE)["findings"]}
+    assert findings["servers and chain"]["level"] == "warning"
+    assert "You are not allowed to run a command" in findings["servers and chain"]["message"]
