@@ -16,11 +16,11 @@ from typing import Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.chain.update_readers import describe_collusion
-from flobc.config.run_parameters import describe_site_scores
+from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.errors import ParameterError, UsageError
+from flobc.errors import UsageError
 from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
@@ -129,6 +129,9 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     if offline := review.overview.describe_offline(view):
         yield "offline", offline
     yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
+    if not _has_todays_ranges(proposal):
+        yield "settings", f"not shown, because they are of {describe_protocol(view.protocol)}"
+        return
     yield from show_design(proposal)
     if proposal.rounds:
         yield from show_weights(review.study)
@@ -157,7 +160,9 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
         yield "rounds", f"{proposal.rounds}{'; then each site also trains alone' if proposal.compare_alone else ''}"
         yield "training", _join(_list_training(proposal))
         usual = describe_params(ChainParams())
-        other = {name: value for name, value in _list_rules(proposal).items() if value != usual.get(name)}
+        other = {
+            name: value for name, value in describe_params(proposal.genesis.params).items() if value != usual.get(name)
+        }
         yield "rules", "FLoBC's own" + (f", with {_join(other)}" if other else "")
 
 
@@ -292,26 +297,21 @@ def list_sources(proposal: Proposal) -> dict[str, str]:
     return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
 
 
+def _has_todays_ranges(proposal: Proposal) -> bool:
+    """An earlier protocol version may have had wider ranges, and only its release can interpret such values."""
+    try:
+        ResolvedSettings(params=proposal.genesis.params, training=decode_train_settings(proposal.genesis.training))
+    except UsageError:
+        return False
+    return True
+
+
 def _list_training(proposal: Proposal) -> dict[str, str]:
-    try:
-        return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
-    except ParameterError:
-        return _refer_to_release(proposal)
-
-
-def _list_rules(proposal: Proposal) -> dict[str, str]:
-    try:
-        return describe_params(proposal.genesis.params)
-    except ParameterError:
-        return _refer_to_release(proposal)
-
-
-def _refer_to_release(proposal: Proposal) -> dict[str, str]:
-    """An earlier protocol version may have had wider ranges, and only its release can describe such values."""
-    return {"values of": describe_protocol(proposal.genesis.version)}
+    return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:
+    has_rules = proposal.rounds and _has_todays_ranges(proposal)
     return {
         "task": proposal.genesis.task,
         "dataset": proposal.dataset,
@@ -321,7 +321,7 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "sizes": _join(proposal.sizes) or "none",
         "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
         "held_out": ", ".join(proposal.held_out) or "none",
-        **(_list_training(proposal) | _list_rules(proposal) if proposal.rounds else {}),
+        **(_list_training(proposal) | describe_params(proposal.genesis.params) if has_rules else {}),
     }
 
 

@@ -185,7 +185,7 @@ def test_invalid_params_of_an_old_proposal_neither_run_nor_blind_a_site(files, m
             assert sites["south"].get_answer(name).startswith("waiting" if is_state_lost else "declined: the study has")
             assert name not in sites["south"].runner.starts
     assert "much north genomes" in flobc("study", "show", "--dir", "sites/south")
-    assert "values of the old protocol version 1" in flobc("study", "show", "much", "--dir", "sites/south")
+    assert "they are of the old protocol version 1" in flobc("study", "show", "much", "--dir", "sites/south")
 
 
 def test_an_earlier_layout_keeps_its_bytes_and_gets_todays_defaults(monkeypatch):

@@ -63,6 +63,7 @@ def verify(
     HOST:PORT,HOST:PORT (default: the newest run). Several parts of one chain are verified as one.
     """
     locations = location.list_parts(more)
+    location = locations[0]
     tls = next((each for each in reversed(locations) if each.addresses), location).read_tls()
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
         if more or full or key_file or secrets:
