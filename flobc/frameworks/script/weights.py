@@ -27,6 +27,7 @@ from flobc.task_api.task import ModelInfo, TensorInfo
 _REPLICATING = (DistributedDataParallel, DataParallel)
 _REFUSED = {"FullyShardedDataParallel": "FSDP1", "DeepSpeedEngine": "DeepSpeed"}
 """Wrappers that keep the real weights outside the module's parameters."""
+_BATCH_COUNTER = "num_batches_tracked"
 _SAMPLED = 256
 """A step or a copy changes almost all values of a tensor, so a few show it."""
 _RANK_TOLERANCE = 1e-6
@@ -82,7 +83,8 @@ class Weights:
     """The tensors of ``module``, under the names that they have without wrappers. **Raises** UsageError.
 
     Parameters with a gradient are trained. No trial step shows which buffers change, so all with finite real values
-    are averaged. Other buffers, such as counters, stay with each script, and count as they were at first.
+    are averaged. Other buffers must keep their first values, because the export has these. Only BatchNorm's counter
+    may change, which affects no evaluation.
     """
 
     def __init__(self, module: nn.Module, ranks: Ranks) -> None:
@@ -110,7 +112,7 @@ class Weights:
                 kind = "variance" if name.endswith("running_var") else "buffer"
             elif id(tensor) in buffers:  # a script that resumes from its checkpoint has counted batches before
                 first = gather(tensor).clone()
-                self._local[name] = first.zero_() if name.endswith("num_batches_tracked") else first
+                self._local[name] = first.zero_() if name.endswith(_BATCH_COUNTER) else first
             if id(tensor) not in tensors:
                 digest = compute_digest(gather(self._local.get(name, tensor))) if kind == "frozen" else b""
                 shape = tuple(tensor.shape) + (2,) * tensor.is_complex()
@@ -172,6 +174,13 @@ class Weights:
                 raise UsageError(
                     f"The loop changes {name}, which was frozen when it began; give it requires_grad=True from "
                     "the start, or keep it outside the model."
+                )
+        for name, first in self._local.items():
+            is_checked = name in state and not name.endswith(_BATCH_COUNTER)
+            if is_checked and compute_digest(gather(state[name])) != compute_digest(first):
+                raise UsageError(
+                    f"The loop changes the buffer {name}, but the chain exchanges only finite real numbers, so the "
+                    "export would be another model. Give it such numbers, or its final value before flobc.federate."
                 )
 
     def gather_state(self) -> dict[str, Tensor]:
