@@ -241,8 +241,30 @@ def test_what_would_give_a_wrong_model_is_refused(before, each, sentence):
 
 
 def test_a_random_constant_that_the_export_would_lack_is_named(caplog):
-    run(task=write("model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
-    assert "these are random: 1.phases. Keep" in caplog.text
+    before = "model.scale, model.order = random.random(), random.sample(range(9), 9); model.log = str(os.getpid())"
+    run(task=write(f"{before}; model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
+    assert "these are random: scale, order, 1.phases. Keep" in caplog.text
+    assert "different values" not in caplog.text
+
+
+def test_a_constant_that_follows_from_a_sites_data_is_named_once(open_task, caplog):
+    task, splits, first = open_task(write("model.mean = inputs.mean(0)"), sites=3)
+    task.evaluate(first, splits.validation)
+    assert caplog.text.count("have different values in mean, which") == 1
+
+
+def test_a_site_with_another_tokenizer_is_refused(open_task):
+    before = """
+import tokenizers, transformers
+sizes = dict(hidden_size=4, intermediate_size=4, num_hidden_layers=0, num_attention_heads=1, vocab_size=4)
+model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes))
+optimizer = torch.optim.SGD(model.parameters())
+words = tokenizers.Tokenizer(tokenizers.models.WordLevel({"?": 0, role: 1}, "?"))
+options["tokenizer"] = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="?")
+"""
+    task, splits, first = open_task(write(before))
+    with pytest.raises(UsageError, match=r"file tokenizer\.json of train\.py of trainer 0 differs"):
+        task.train(first, splits.train, STEPS, 0)
 
 
 @pytest.mark.gpu

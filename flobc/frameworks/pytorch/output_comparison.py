@@ -56,7 +56,7 @@ def list_constants(module: nn.Module) -> dict[str, object]:
         name: value
         for path, layer in module.named_modules()
         for key, attribute in (*vars(layer).items(), *layer.named_buffers(recurse=False))
-        if key not in ("training", "name_or_path", "_buffers")
+        if key not in ("training", "_buffers")
         for name, value in _list_constants(f"{path}.{key}".lstrip("."), attribute, known)
     }
 
@@ -94,7 +94,9 @@ def _list_tensors(outputs: Any) -> Iterator[Tensor]:
 
 
 def _list_constants(name: str, value: Any, known: set[int]) -> Iterator[tuple[str, object]]:
-    if isinstance(value, int | float | str | np.generic):
+    if isinstance(value, str):  # such as a path, which may differ from process to process
+        return
+    if isinstance(value, int | float | np.generic):
         yield name, repr(value)
     elif id(value) in known:
         return

@@ -42,11 +42,11 @@ class Export:
         return digest_files(self._build_empty() if self._is_sharded else self._module, self._tokenizer)
 
     def digest_constants(self) -> dict[str, str]:
-        """Return a digest of each array that the state dict lacks. A library's own format has its own check."""
+        """Return a digest of the numbers that the state dict lacks. A library's own format has its own check."""
         if is_of_transformers(self._module) or isinstance(self._module, KerasModule):
             return {}
-        arrays = {name: value for name, value in list_constants(self._module).items() if _has_array(value)}
-        return {name: hashlib.sha256(repr(value).encode()).hexdigest() for name, value in arrays.items()}
+        constants = list_constants(self._module).items()
+        return {name: hashlib.sha256(repr(value).encode()).hexdigest() for name, value in constants if value}
 
     def save_file(self, directory: Path) -> None:
         """Write the state dict. A tied tensor appears under each of its names."""
@@ -118,7 +118,3 @@ class Export:
         if not has_adapter(module):
             return empty
         return sys.modules["peft"].get_peft_model(empty, copy.deepcopy(module.active_peft_config))
-
-
-def _has_array(constant: object) -> bool:
-    return any(map(_has_array, constant)) if isinstance(constant, list) else isinstance(constant, bytes)

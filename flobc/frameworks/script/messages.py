@@ -42,7 +42,7 @@ class Description(Message):
         tensors: Those of ``ModelInfo``.
         embeddings: Those of ``ModelInfo``.
         files: Those of ``ModelInfo``.
-        constants: The digest of each array that the model uses, but its export would lack.
+        constants: The digest of each number or array that the model holds, but its export would lack.
         examples: The number of training examples.
         metric: The metric that the script names, if any.
     """

@@ -17,7 +17,7 @@ import shutil
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from itertools import zip_longest
@@ -90,6 +90,7 @@ class ScriptTask:
         self._description: Description | None = None
         self._first: Vector | None = None
         self._by_parameter: tuple[Description, Vector] | None = None
+        self._warned: set[str] = set()
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return few nodes, because each is a process with its own model. Of the training, only ``steps`` applies."""
@@ -186,7 +187,7 @@ class ScriptTask:
         with tempfile.TemporaryDirectory() as folder:
             self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
         ours = self._describe().constants
-        if names := [name for name in ours if self._seed_by_parameter()[0].constants.get(name) != ours[name]]:
+        if ours and (names := _list_differences(ours, self._seed_by_parameter()[0].constants)):
             logger.warning(
                 "An export of %s will be incomplete, and sites may compute with different models, because these are "
                 "random: %s. Keep them in the state dict with register_buffer.",
@@ -328,13 +329,36 @@ class ScriptTask:
         if self._description is None:
             self._first = process.read_vector()
             self._description = description
-        elif name := _find_difference(description.tensors, self._description.tensors):
+        try:
+            self._compare(node, description, self._description)
+        except UsageError:
             process.close()
+            raise
+        return process
+
+    def _compare(self, node: _Node, its: Description, first: Description) -> None:
+        """Check that a node's script has built the model of the first script. **Raises** UsageError."""
+        if name := _find_difference(its.tensors, first.tensors):
             raise UsageError(
                 f"The tensor {name} in {self._name_node(node)} has another shape, type or frozen value than in the "
                 "chain's model; build the same model for all data."
             )
-        return process
+        if names := _list_differences(dict(its.files), dict(first.files)):
+            raise UsageError(
+                f"The file {names[0]} of {self._name_node(node)} differs from that of the chain's model; use the same "
+                "tokenizer, chat template and adapter configuration for all data."
+            )
+        if names := _list_differences(its.constants, first.constants):
+            self._warn_once(
+                f"The copies of {self.name} have different values in {', '.join(names[:4])}, which no export holds. If "
+                "the outputs depend on them, each site computes another model; keep them in the state dict with "
+                "register_buffer."
+            )
+
+    def _warn_once(self, sentence: str) -> None:
+        if sentence not in self._warned:
+            self._warned.add(sentence)
+            logger.warning("%s", sentence)
 
     def _launch(self, node: _Node, seeding: Seeding) -> ScriptProcess:
         values = {
@@ -370,3 +394,7 @@ class ScriptTask:
 def _find_difference(ours: Sequence[Any], theirs: Sequence[Any]) -> str | None:
     """Return the name of the first tensor in which two models differ."""
     return next((str((one or other).name) for one, other in zip_longest(ours, theirs) if one != other), None)
+
+
+def _list_differences(ours: Mapping[str, object], theirs: Mapping[str, object]) -> list[str]:
+    return [name for name in {**ours, **theirs} if ours.get(name) != theirs.get(name)]
