@@ -112,7 +112,7 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
 
 
 @pytest.mark.parametrize("library", ["accelerate", "transformers", "lightning", "keras"])
-def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_task):
+def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_task, caplog):
     task, splits, first = open_task(f"script:{SCRIPTS}/classifier.py {library}")
     before = task.evaluate(first, splits.validation)
     trained = task.train(first, splits.validation, STEPS, 0).vector
@@ -120,6 +120,7 @@ def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_
     assert task.evaluate(np.zeros_like(first), splits.validation).loss == pytest.approx(np.log(2))
     assert (task.evaluate(first, splits.validation).loss, before.examples) == (before.loss, 21)
     assert np.dot(task.train(first, splits.validation, STEPS, 0).vector - first, trained - first) > 0
+    assert caplog.text.count("default seed 42") == (library == "transformers")
 
 
 @pytest.mark.parametrize("site", [0, 1], ids=["DDP", "FSDP2"])
@@ -330,6 +331,28 @@ def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_ta
         task.train(first, splits.train, STEPS, 0)
         noises.append(np.loadtxt("noise"))
     assert (noises[0] == noises[1]).tolist() == [is_seeded] * 3
+
+
+def test_the_noise_of_keras_is_unpredictable_unless_a_layer_has_a_seed(open_task):
+    Path("train.py").write_text("""
+import keras, numpy, flobc
+noises = [keras.layers.GaussianNoise(1.0), keras.layers.GaussianNoise(1.0, seed=1)]
+model = keras.Sequential([keras.Input([1]), *noises, keras.layers.Dense(1)])
+model.compile("sgd", "mse")
+keras.random.normal([1])
+def draw(*_):
+    drawn = [keras.random.normal([1]), *(layer(numpy.zeros(1), training=True) for layer in noises)]
+    numpy.savetxt("noise", [numpy.random.rand(), *map(float, drawn)])
+data = [numpy.ones((200, 1))] * 2
+federation = flobc.federate(model, training=200, validation=data)
+model.fit(*data, callbacks=[keras.callbacks.LambdaCallback(on_train_batch_end=draw), federation], verbose=0)
+""")
+    task, splits, first = open_task("script:train.py", sites=2)
+    noises = []
+    for site in range(2):
+        task.train(first, splits.validation[site : site + 1], STEPS, 0)
+        noises.append(np.loadtxt("noise"))
+    assert (noises[0] == noises[1]).tolist() == [False, False, False, True]
 
 
 def test_a_genesis_takes_two_starts_and_a_site_with_other_data_builds_its_first_model():

@@ -15,7 +15,14 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.batches import Batches
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.kept_attributes import KeptAttributes
-from flobc.frameworks.pytorch.keras_models import list_layers, list_seeds, unwrap_keras, using_keras_device, wrap_keras
+from flobc.frameworks.pytorch.keras_models import (
+    list_layers,
+    list_seeds,
+    list_unseeded,
+    unwrap_keras,
+    using_keras_device,
+    wrap_keras,
+)
 from flobc.frameworks.pytorch.library_loop import LibraryLoop, Round, build_replacement_error, copy_options
 from flobc.frameworks.pytorch.nested_labels import map_tensors
 from flobc.frameworks.pytorch.objectives import Measure
@@ -161,12 +168,8 @@ class _RoundCallback(keras.callbacks.Callback):  # type: ignore[misc]
             for variable, value in zip(list_seeds(self.model), self._checkpoint["seeds"], strict=True):
                 variable.assign(value)
             return
-        held = (value for layer in list_layers(self.model) for value in vars(layer).values())
-        generators = (each for each in held if isinstance(each, keras.random.SeedGenerator))
-        chosen = {id(each.state) for each in generators if each.get_config()["seed"] is not None}
-        for variable in list_seeds(self.model):
-            if self._round.is_secret or id(variable) not in chosen:
-                variable.assign([(int(variable.value[0]) + shift) % 2**_SEED_BITS, 0])
+        for variable in list_seeds(self.model) if self._round.is_secret else list_unseeded(self.model):
+            variable.assign([(int(variable.value[0]) + shift) % 2**_SEED_BITS, 0])
 
     def _resume_optimizer(self, optimizer: Any, values: list[Tensor]) -> None:
         build = optimizer.build

@@ -70,6 +70,14 @@ def list_seeds(model: Any) -> list[Any]:
     return [variable for variable in model.variables if variable.name == "seed_generator_state"]
 
 
+def list_unseeded(model: Any) -> list[Any]:
+    """Return those of :func:`list_seeds` whose generators got no seed, and so drew one from Python's generator."""
+    held = (value for layer in list_layers(model) for value in vars(layer).values())
+    generators = (each for each in held if isinstance(each, sys.modules["keras"].random.SeedGenerator))
+    chosen = {id(each.state) for each in generators if each.get_config()["seed"] is not None}
+    return [variable for variable in list_seeds(model) if id(variable) not in chosen]
+
+
 def using_keras_device(device: torch.device) -> AbstractContextManager[object]:
     """Context manager: if Keras is in use, let it create tensors on ``device``. By default it takes the first GPU."""
     keras = sys.modules.get("keras")

@@ -44,12 +44,13 @@ def renew_generators() -> None:
         torch.seed()
     if is_numpy_ours:
         np.random.set_bit_generator(np.random.MT19937())  # type: ignore[attr-defined]
-    if _is_python_ours():
+    if is_python_ours():
         random.seed()
 
 
-def _is_python_ours() -> bool:
-    """Python's generator does not remember its seed, so look for its state among those that follow from ours."""
+def is_python_ours() -> bool:
+    """Return whether Python's generator still follows from the common seed."""
+    # It does not remember its seed, so look for its state among those that follow from ours.
     words = random.getstate()[1][:-1]
     ours = random.Random(SEED)
     for _ in range(_SEARCHED_STATES):

@@ -45,6 +45,7 @@ class Loop:
         evaluate: Returns this rank's figures and their weight among the ranks, and the number of all examples.
         reset_optimizer: Forgets the moments of an optimizer that is not torch's.
         tokenizer: What prepares the inputs of a model of transformers.
+        warnings: Sentences for the node's user.
     """
 
     module: nn.Module
@@ -53,6 +54,7 @@ class Loop:
     evaluate: Callable[[], tuple[Mapping[str, Any], int, int]]
     reset_optimizer: Callable[[], None] = lambda: None
     tokenizer: Any = None
+    warnings: tuple[str, ...] = ()
 
 
 class Exchange:
@@ -97,6 +99,7 @@ class Exchange:
                 constants=self._export.digest_constants(),
                 examples=loop.examples,
                 metric=self._metric,
+                warnings=loop.warnings,
             )
         )
 

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping
 from typing import Any
 
 import keras  # type: ignore[import-untyped]
 
 from flobc.errors import UsageError
-from flobc.frameworks.pytorch.keras_models import wrap_keras
+from flobc.frameworks.pytorch.keras_models import list_unseeded, wrap_keras
 from flobc.frameworks.script.batches import count_examples
+from flobc.frameworks.script.entry import is_python_ours, renew_generators
 from flobc.frameworks.script.exchange import Exchange, Loop
+from flobc.task_api.dataset_seeds import restoring_defaults
+
+_SEED_BITS = 30
+"""The state of a generator of Keras is two int32, which grow with each draw."""
 
 
 def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> Any:
@@ -34,6 +40,7 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
             raise UsageError("FLoBC counts single steps; compile the model without steps_per_execution.")
         if getattr(self.model.optimizer, "ema_overwrite_frequency", None):
             raise UsageError("With ema_overwrite_frequency, the optimizer would undo the chain's model; leave it out.")
+        _renew_seeds(self.model)
         self._exchange.begin(Loop(wrap_keras(self.model), [], self._examples, self._evaluate, self._reset_optimizer))
 
     def on_train_batch_end(self, batch: int, logs: Any = None) -> None:
@@ -56,3 +63,14 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
             self._first_state = [each.value.detach().clone() for each in moments]
         for variable, first in zip(moments, self._first_state, strict=False):
             variable.assign(first)
+
+
+def _renew_seeds(model: Any) -> None:
+    """Make the generators of Keras unpredictable, if they have drawn their seeds from the common one."""
+    if not is_python_ours():
+        return
+    for variable in list_unseeded(model):
+        variable.assign([secrets.randbits(_SEED_BITS), secrets.randbits(_SEED_BITS)])
+    renew_generators()  # first, because afterwards numpy has forgotten whose seed it has
+    with restoring_defaults():  # only this call drops the global generator, which keras.random uses without a seed
+        keras.utils.set_random_seed(secrets.randbits(_SEED_BITS))

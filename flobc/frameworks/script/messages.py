@@ -45,6 +45,7 @@ class Description(Message):
         constants: The digest of each number or array that the model holds, but its export would lack.
         examples: The number of training examples.
         metric: The metric that the script names, if any.
+        warnings: Sentences for the node's user.
     """
 
     tensors: tuple[TensorInfo, ...]
@@ -53,6 +54,7 @@ class Description(Message):
     constants: dict[str, str]
     examples: int
     metric: ChainMetric | None
+    warnings: tuple[str, ...]
 
 
 class Request(Message):

@@ -326,6 +326,8 @@ class ScriptTask:
         process = node.process = self._launch(node, "common")
         description = process.wait_for(Description, _NO_LOOP)
         node.examples = description.examples
+        for sentence in description.warnings:
+            self._warn_once(sentence)
         if self._description is None:
             self._first = process.read_vector()
             self._description = description

@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from transformers import TrainerCallback
+from transformers import TrainerCallback, TrainingArguments
 
 from flobc.errors import UsageError
 from flobc.frameworks.script.batches import count_examples
 from flobc.frameworks.script.exchange import Exchange, Loop
+
+_DEFAULT_SEED = (
+    f"The script's Trainer has its default seed {TrainingArguments.seed}, so dropout and other noise are known, and "
+    "equal at all sites. Draw noise that must be secret from numpy.random.default_rng(); another seed ends this warning."
+)
 
 
 def join(
@@ -22,6 +27,7 @@ def join(
     examples = count_examples(trainer.train_dataset if training is None else training, "training")
     validated = count_examples(held_out, "validation")
     preprocessor = trainer.processing_class if tokenizer is None else tokenizer
+    warnings = (_DEFAULT_SEED,) if trainer.args.seed == TrainingArguments.seed else ()
 
     def evaluate() -> tuple[Mapping[str, Any], int, int]:
         control = dict(vars(trainer.control))
@@ -33,7 +39,10 @@ def join(
 
     class FederationCallback(TrainerCallback):
         def on_train_begin(self, *_: Any, **__: Any) -> None:
-            exchange.begin(Loop(trainer.model_wrapped, [trainer.optimizer], examples, evaluate, tokenizer=preprocessor))
+            optimizers = [trainer.optimizer]
+            exchange.begin(
+                Loop(trainer.model_wrapped, optimizers, examples, evaluate, tokenizer=preprocessor, warnings=warnings)
+            )
 
         def on_step_end(self, *_: Any, **__: Any) -> None:
             exchange.count_step()
