@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import keras  # type: ignore[import-untyped]
 
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.keras_models import list_unseeded, wrap_keras
-from flobc.frameworks.script.batches import count_examples
+from flobc.frameworks.script.batches import count_batch, count_examples
 from flobc.frameworks.script.entry import is_python_ours, renew_generators
 from flobc.frameworks.script.exchange import Exchange, Loop
 from flobc.task_api.dataset_seeds import restoring_defaults
@@ -23,7 +23,28 @@ def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> 
     """Return the callback with which ``fit`` begins the exchange, for the arguments of ``federate``."""
     if keras.backend.backend() != "torch":
         raise UsageError("FLoBC needs the torch backend of Keras; set KERAS_BACKEND=torch.")
-    return _FederationCallback(exchange, count_examples(training, "training"), validation)
+    if isinstance(validation, Iterator):
+        raise UsageError("flobc.federate reads the validation data many times; give it arrays or a dataset.")
+    return _FederationCallback(exchange, _count_training(training), validation)
+
+
+def _has_batches(data: Any) -> bool:
+    """Return whether this is a ``PyDataset`` or a dataset of tf.data, whose length is the number of its batches."""
+    return isinstance(data, keras.utils.PyDataset) or hasattr(data, "element_spec")
+
+
+def _count_training(data: Any) -> int:
+    if _has_batches(data):
+        raise UsageError(
+            f"A {type(data).__name__} knows only its number of batches; give flobc.federate training=NUMBER of examples."
+        )
+    return count_batch(data) or count_examples(data, "training")  # to Keras, a list holds several inputs
+
+
+def _count_validation(inputs: Any) -> int:
+    if _has_batches(inputs) or hasattr(inputs, "batch_sampler"):
+        return sum(map(count_batch, inputs))
+    return count_batch(inputs) or count_examples(inputs, "validation")
 
 
 class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
@@ -32,6 +53,7 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         self._exchange = exchange
         self._examples = examples
         self._validation = validation
+        self._validated = 0
         self._batches = 0
         self._first_state: list[Any] | None = None
 
@@ -49,12 +71,11 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
             self._exchange.count_step()
 
     def _evaluate(self) -> tuple[Mapping[str, Any], int, int]:
-        arrays = self._validation if isinstance(self._validation, tuple) else (self._validation,)
-        inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(arrays)
+        inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(self._validation)
         figures = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
         self.model.train()  # fit does this only when an epoch begins
-        examples = count_examples(inputs if labels is None else labels, "validation")
-        return figures, examples, examples
+        self._validated = self._validated or _count_validation(inputs)
+        return figures, self._validated, self._validated
 
     def _reset_optimizer(self) -> None:
         # The counter of steps stays, because the schedule follows it.

@@ -1,7 +1,10 @@
 """What FLoBC checks and counts inside a script's process."""
 
 import math
+from importlib import import_module
+from unittest.mock import Mock
 
+import numpy as np
 import pytest
 import torch
 from torch import nn
@@ -23,3 +26,30 @@ def test_a_buffer_that_is_not_exchanged_must_keep_its_value(first, tmp_path):
     model.mark = torch.ones_like(model.mark)
     with pytest.raises(UsageError, match="changes the buffer mark"):
         weights.store(tmp_path / "vector", is_trained=True)
+
+
+@pytest.mark.slow
+def test_keras_counts_examples_and_neither_inputs_nor_batches(monkeypatch):
+    monkeypatch.setenv("KERAS_BACKEND", "torch")
+    keras = pytest.importorskip("keras")
+    join = import_module("flobc.frameworks.script.keras_loop").join
+    rows = np.ones((10, 1), np.float32)
+
+    class Batches(keras.utils.PyDataset):
+        def __len__(self):
+            return 3
+
+        def __getitem__(self, index):
+            return ((rows[4 * index : 4 * index + 4],) * 2,) * 2
+
+    inputs = [keras.Input([1]), keras.Input([1])]
+    model = keras.Model(inputs, [keras.layers.Dense(1)(each) for each in inputs])
+    model.compile("sgd", ["mse", "mse"])
+    for validation in (([rows, rows], [rows, rows]), Batches()):
+        callback = join(exchange := Mock(), model, training=[rows[:7], rows[:7]], validation=validation)
+        callback.set_model(model)
+        callback.on_train_begin()
+        [loop] = exchange.begin.call_args.args
+        assert (loop.examples, loop.evaluate()[1:]) == (7, (10, 10))
+    with pytest.raises(UsageError, match="training=NUMBER"):
+        join(exchange, model, training=Batches(), validation=Batches())
