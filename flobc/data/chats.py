@@ -38,6 +38,8 @@ def parse_chat(record: Any, place: str, *, needs_answer: bool = True) -> Chat:
     """Return the chat in a line's object. **Raises** DataError, whose sentence begins with ``place``."""
     if not isinstance(record, Mapping) or not record.keys() & {"messages", "prompt"}:
         raise DataError(f"{place} has neither messages nor prompt and completion; write it as {_EXAMPLE}.")
+    if needs_answer and record.get("label") is False:  # trl's unpaired preferences
+        raise DataError(f"{place} has the label false, so its answer is rejected and must not be learnt; remove it.")
     prompt = [] if "messages" in record else record["prompt"]
     rest = record.get("messages", record.get("completion"))
     is_plain = isinstance(prompt, str) and not isinstance(rest, list)

@@ -316,7 +316,11 @@ class ExportedChatModel:
                 input_ids=asked,
                 attention_mask=torch.ones_like(asked),
                 max_new_tokens=room,
-                do_sample=False,
+                do_sample=False,  # these replace the base's own settings
+                num_beams=1,
+                num_return_sequences=1,
+                repetition_penalty=1.0,
+                no_repeat_ngram_size=0,
                 eos_token_id=ends,
             )[0, length:].tolist()
         if tokens[-1] not in ends:

@@ -54,6 +54,9 @@ def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
     assert Path("out/model.safetensors").exists() == tune.startswith("all")
     assert set(verify_model(Path("out")).uncertified) <= {"README.md", "config.json", "generation_config.json"}
     Path("new.jsonl").write_text("\n".join(json.dumps({"messages": chat[:1]}) for chat in CHATS))
+    if tune.startswith("all"):
+        settings = json.loads((file := Path("out/generation_config.json")).read_text())
+        file.write_text(json.dumps(settings | {"repetition_penalty": 1e6, "no_repeat_ngram_size": 1, "num_beams": 2}))
     assert predict(Path("out"), Path("new.jsonl")).values == ["meow", "woof woof"]
     rows = evaluate_export(Path("out"), Path("chats.jsonl"), "site").rows
     assert [(row["examples"], row["accuracy"]) for row in rows] == [(60, 1), (20, 1), (20, 1), (20, 1)]
@@ -160,6 +163,7 @@ def test_chats_without_room_for_an_answer_are_counted(caplog):
         ('{"messages": [{"from": "human"}]}', "", "each with a role"),
         ('{"messages": []}', "", "needs a list of messages"),
         ('{"prompt": "cat"}', "", "has no answer"),
+        ('{"prompt": "cat", "completion": "woof", "label": false}', "", "Line 61 .* is rejected"),
         (json.dumps({"messages": TURNS, "chat_template_kwargs": {"chat_template": "cat"}}), "", "would override"),
         ("", "&partition_by=town", "60 of 60 chats have no field 'town'"),
         ("", "&label=site", "take no --label"),
