@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -16,19 +16,41 @@ MASKS = {"train": "train_mask", "validation": "val_mask", "test": "test_mask"}
 def find_mask(graph: Any, labels: Any, part: str) -> npt.NDArray[np.bool_] | None:
     """Return which of a graph's ``labels`` belong to a part of ``Splits``, or None if no masks divide them.
 
-    A part without its mask gets the nodes that are in no other. **Shapes**: labels (N, ...), the result (N,).
+    A part without its mask gets the nodes that are in no other. **Shapes**: labels (N, ...), the result (N,); both
+    begin with (B, N) if a batch stacks graphs that are dictionaries.
     **Raises** DataError for a mask of another form.
     """
-    if isinstance(graph, Mapping | tuple | list):
-        return None
-    masks = {name: np.asarray(mask.cpu()) for name in MASKS.values() if hasattr(mask := getattr(graph, name, 0), "cpu")}
-    for name, mask in masks.items():
-        if mask.ndim != 1 or mask.dtype not in (np.bool_, np.uint8) or not hasattr(labels, "shape"):
+    masks: dict[str, Any] = {}
+    shape = tuple(getattr(labels, "shape", ()))
+    for name, mask in _iterate_masks(graph):
+        is_stacked = isinstance(graph, Mapping | tuple | list) and mask.shape == shape[:2]
+        if not (mask.ndim == 1 or is_stacked) or mask.dtype not in (np.bool_, np.uint8) or not hasattr(labels, "shape"):
             raise DataError(
                 f"A graph's {name} is {mask.dtype} of shape {mask.shape}, but needs one bool for each row of a tensor "
                 "of labels; choose one column of several splits, and convert indices with index_to_mask."
             )
-    masks = {name: mask.astype(bool) for name, mask in masks.items() if mask.shape == labels.shape[:1]}
+        if mask.shape == shape[: mask.ndim] and not np.array_equal(masks.setdefault(name, mask.astype(bool)), mask > 0):
+            raise DataError(f"A graph has several {name} that fit its labels; keep only that of the labelled nodes.")
     if not masks:  # the labels may be those of whole graphs
         return None
     return np.asarray(masks.get(MASKS[part], ~np.any([*masks.values()], axis=0)))
+
+
+def _iterate_masks(value: Any, name: object = None) -> Iterator[tuple[str, npt.NDArray[Any]]]:
+    """Yield all masks in a model's inputs with their names, also those for each type of node."""
+    if isinstance(value, np.ndarray) or hasattr(value, "__torch_function__"):
+        if name in MASKS.values():
+            yield str(name), np.asarray(value.cpu() if hasattr(value, "cpu") else value)
+    elif isinstance(value, Mapping):
+        for key, each in value.items():
+            yield from _iterate_masks(each, name if name in MASKS.values() else key)
+    elif isinstance(value, tuple | list):
+        for each in value:
+            yield from _iterate_masks(each)
+    elif hasattr(value, "node_stores"):  # Data and HeteroData
+        yield from _iterate_masks(value.node_stores)
+    elif value is not None and not isinstance(value, int | float | str):
+        for key in MASKS.values():  # DGL has ndata
+            yield from _iterate_masks(
+                value.ndata.get(key) if hasattr(value, "ndata") else getattr(value, key, None), key
+            )

@@ -74,7 +74,8 @@ def _count_copies(trained: list[Hashable], held_out: list[Hashable]) -> int:
     rate = (repeated + 1) / (len(trained) + 2)
     # The rate is an estimate too, and from pairs.
     variance = len(held_out) * rate * (1 - rate) * (1 + 2 * len(held_out) / len(trained))
-    is_whole = len(set(held_out)) > 1 and (held_out == trained or (shared == len(held_out) and not repeated))
+    is_constant = len(held_out) > 1 and len(set(held_out)) == 1
+    is_whole = not is_constant and (held_out == trained or (shared == len(held_out) and not repeated))
     return shared if is_whole or shared > 1 + len(held_out) * rate + _DEVIATIONS * math.sqrt(variance) else 0
 
 
@@ -129,10 +130,12 @@ def _name_place(dataset: Any, index: int) -> Hashable:
 
 
 def _iterate_bytes(value: Any) -> Iterator[bytes]:
-    if hasattr(value, "edge_index") and hasattr(value, "to_dict"):
-        value = {name: each for name, each in sorted(value.to_dict().items()) if name not in MASKS.values()}
-    if isinstance(value, Mapping | list | tuple):
-        for each in value.values() if isinstance(value, Mapping) else value:
+    if hasattr(value, "node_stores"):  # the order of a graph's attributes means nothing
+        value = dict(sorted(value.to_dict().items(), key=lambda item: str(item[0])))
+    if isinstance(value, Mapping):
+        value = [each for name, each in value.items() if name not in MASKS.values()]
+    if isinstance(value, list | tuple):
+        for each in value:
             yield from _iterate_bytes(each)
         return
     with suppress(TypeError, ValueError, RuntimeError):  # numpy cannot read a sparse tensor, for example

@@ -119,7 +119,7 @@ class Batch:
         outputs = _move_outputs(self._call(module, feeds_labels), labels.device)
         if (mask := self.mask) is None:
             return outputs
-        return map_tensors(outputs, lambda each: each[mask] if each.shape[:1] == mask.shape else each)
+        return map_tensors(outputs, lambda each: each[mask] if each.shape[: mask.ndim] == mask.shape else each)
 
     def get_own_labels(self) -> Any:
         """Return the labels for the user's own code, which gets those of all nodes of a graph."""

@@ -36,12 +36,14 @@ def _has_batches(data: Any) -> bool:
 def _count_training(data: Any) -> int:
     if _has_batches(data):
         raise UsageError(
-            f"A {type(data).__name__} knows only its number of batches; give flobc.federate training=NUMBER of examples."
+            f"A {type(data).__name__} counts only its batches; give flobc.federate training=NUMBER of examples."
         )
     return count_batch(data) or count_examples(data, "training")  # to Keras, a list holds several inputs
 
 
 def _count_validation(inputs: Any) -> int:
+    if isinstance(inputs, keras.utils.PyDataset):  # older versions cannot iterate over it
+        return sum(count_batch(inputs[index]) for index in range(len(inputs)))
     if _has_batches(inputs) or hasattr(inputs, "batch_sampler"):
         return sum(map(count_batch, inputs))
     return count_batch(inputs) or count_examples(inputs, "validation")

@@ -13,7 +13,7 @@ from flobc.frameworks.script.exchange import Exchange, Loop
 
 _DEFAULT_SEED = (
     f"The script's Trainer has its default seed {TrainingArguments.seed}, so dropout and other noise are known, and "
-    "equal at all sites. Draw noise that must be secret from numpy.random.default_rng(); another seed ends this warning."
+    "equal at all sites. Draw noise that must be secret from numpy.random.default_rng()."
 )
 
 

@@ -10,6 +10,7 @@ from torch.utils.data import ConcatDataset, DataLoader, Subset, TensorDataset
 
 from flobc import DataSource, Examples, Splits, TorchTask, TrainSettings, run
 from flobc.errors import DataError
+from flobc.task_api.graph_masks import find_mask
 from flobc.task_api.split_overlap import describe_overlap
 
 X = np.random.default_rng(0).normal(size=(300, 4)).astype(np.float32)
@@ -92,3 +93,40 @@ def test_a_mask_that_chooses_no_nodes_is_refused(mask):
     task, splits = open_graph(test_mask=mask)
     with pytest.raises(DataError, match="test_mask"):
         task.measure(task.initial_vector(0), splits.test)
+
+
+class Entries(nn.Linear):
+    def forward(self, graph):
+        return super().forward(graph["x"])
+
+
+def test_a_dictionary_gives_the_results_of_a_graph():
+    task, splits = open_graph()
+    graph = vars(splits.train.dataset[0]).copy()
+    items = [(graph, graph.pop("y"))]
+    other = TorchTask("entries", lambda: Entries(4, 2), lambda _: Splits(items, items, items))
+    parts = other.load(DataSource())
+    start = task.initial_vector(0)
+    trained = other.train(start, parts.train, TrainSettings(), 0).vector
+    assert trained == pytest.approx(task.train(start, splits.train, TrainSettings(), 0).vector, abs=1e-6)
+    assert other.measure(trained, parts.test) == pytest.approx(task.measure(trained, splits.test))
+    assert not describe_overlap(parts)
+
+
+@pytest.mark.parametrize(
+    "nest",
+    [
+        lambda *masks: SimpleNamespace(node_stores=[{"train_mask": mask} for mask in masks]),
+        lambda *masks: SimpleNamespace(ndata={"train_mask": dict(enumerate(masks))}),
+        lambda *masks: [SimpleNamespace(train_mask=mask.numpy()) for mask in masks],
+    ],
+)
+def test_of_nested_masks_the_one_that_fits_the_labels_counts(nest):
+    mask = torch.arange(300) < 100
+    assert find_mask(nest(mask[:7], mask), Y, "test").tolist() == (~mask).tolist()
+    with pytest.raises(DataError, match="several train_mask"):
+        find_mask(nest(mask, ~mask), Y, "test")
+
+
+def test_a_single_example_in_all_parts_is_named():
+    assert len(describe_overlap(Splits(*([({"x": X.copy()}, Y)] for _ in range(3))))) == 2
