@@ -340,7 +340,7 @@ noises = [keras.layers.GaussianNoise(1.0), keras.layers.GaussianNoise(1.0, seed=
 model = keras.Sequential([keras.Input([1]), *noises, keras.layers.Dense(1)])
 model.compile("sgd", "mse")
 keras.random.normal([1])
-def draw(*_):
+def draw(batch, logs):
     drawn = [keras.random.normal([1]), *(layer(numpy.zeros(1), training=True) for layer in noises)]
     numpy.savetxt("noise", [numpy.random.rand(), *map(float, drawn)])
 data = [numpy.ones((200, 1))] * 2
