@@ -112,7 +112,7 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
 
 
 @pytest.mark.parametrize("library", ["accelerate", "transformers", "lightning", "keras"])
-def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_task):
+def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_task, caplog):
     task, splits, first = open_task(f"script:{SCRIPTS}/classifier.py {library}")
     before = task.evaluate(first, splits.validation)
     trained = task.train(first, splits.validation, STEPS, 0).vector
@@ -120,6 +120,7 @@ def test_a_validator_scores_and_trains_the_model_that_it_is_given(library, open_
     assert task.evaluate(np.zeros_like(first), splits.validation).loss == pytest.approx(np.log(2))
     assert (task.evaluate(first, splits.validation).loss, before.examples) == (before.loss, 21)
     assert np.dot(task.train(first, splits.validation, STEPS, 0).vector - first, trained - first) > 0
+    assert caplog.text.count("default seed 42") == (library == "transformers")
 
 
 @pytest.mark.parametrize("site", [0, 1], ids=["DDP", "FSDP2"])
@@ -241,8 +242,30 @@ def test_what_would_give_a_wrong_model_is_refused(before, each, sentence):
 
 
 def test_a_random_constant_that_the_export_would_lack_is_named(caplog):
-    run(task=write("model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
-    assert "these are random: 1.phases. Keep" in caplog.text
+    before = "model.scale, model.order = random.random(), random.sample(range(9), 9); model.log = str(os.getpid())"
+    run(task=write(f"{before}; model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
+    assert "these are random: scale, order, 1.phases. Keep" in caplog.text
+    assert "different values" not in caplog.text
+
+
+def test_a_constant_that_follows_from_a_sites_data_is_named_once(open_task, caplog):
+    task, splits, first = open_task(write("model.mean = inputs.mean(0)"), sites=3)
+    task.evaluate(first, splits.validation)
+    assert caplog.text.count("have different values in mean, which") == 1
+
+
+def test_a_site_with_another_tokenizer_is_refused(open_task):
+    before = """
+import tokenizers, transformers
+sizes = dict(hidden_size=4, intermediate_size=4, num_hidden_layers=0, num_attention_heads=1, vocab_size=4)
+model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes))
+optimizer = torch.optim.SGD(model.parameters())
+words = tokenizers.Tokenizer(tokenizers.models.WordLevel({"?": 0, role: 1}, "?"))
+options["tokenizer"] = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="?")
+"""
+    task, splits, first = open_task(write(before))
+    with pytest.raises(UsageError, match=r"file tokenizer\.json of train\.py of trainer 0 differs"):
+        task.train(first, splits.train, STEPS, 0)
 
 
 @pytest.mark.gpu
@@ -308,6 +331,28 @@ def test_noise_is_unpredictable_unless_the_script_sets_a_seed(is_seeded, open_ta
         task.train(first, splits.train, STEPS, 0)
         noises.append(np.loadtxt("noise"))
     assert (noises[0] == noises[1]).tolist() == [is_seeded] * 3
+
+
+def test_the_noise_of_keras_is_unpredictable_unless_a_layer_has_a_seed(open_task):
+    Path("train.py").write_text("""
+import keras, numpy, flobc
+noises = [keras.layers.GaussianNoise(1.0), keras.layers.GaussianNoise(1.0, seed=1)]
+model = keras.Sequential([keras.Input([1]), *noises, keras.layers.Dense(1)])
+model.compile("sgd", "mse")
+keras.random.normal([1])
+def draw(batch, logs):
+    drawn = [keras.random.normal([1]), *(layer(numpy.zeros(1), training=True) for layer in noises)]
+    numpy.savetxt("noise", [numpy.random.rand(), *map(float, drawn)])
+data = [numpy.ones((200, 1))] * 2
+federation = flobc.federate(model, training=200, validation=data)
+model.fit(*data, callbacks=[keras.callbacks.LambdaCallback(on_train_batch_end=draw), federation], verbose=0)
+""")
+    task, splits, first = open_task("script:train.py", sites=2)
+    noises = []
+    for site in range(2):
+        task.train(first, splits.validation[site : site + 1], STEPS, 0)
+        noises.append(np.loadtxt("noise"))
+    assert (noises[0] == noises[1]).tolist() == [False, False, False, True]
 
 
 def test_a_genesis_takes_two_starts_and_a_site_with_other_data_builds_its_first_model():
