@@ -63,8 +63,7 @@ def verify(
     HOST:PORT,HOST:PORT (default: the newest run). Several parts of one chain are verified as one.
     """
     locations = location.list_parts(more)
-    location = locations[0]
-    tls = next((each for each in reversed(locations) if each.addresses), location).read_tls()
+    tls = next((each for each in reversed(locations) if each.addresses), locations[0]).read_tls()
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
         if more or full or key_file or secrets:
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
@@ -81,7 +80,7 @@ def verify(
         require_chain_id(reader.genesis, chain_id)
         with damage_breaks(0, "STUDY-11"):
             study = _find_study(reader, federation)
-        sites = _list_sites(study, location.path)
+        sites = _list_sites(study, locations[0].path)
         totals = SiteTotals()
         table = None
 
