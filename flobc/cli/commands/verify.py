@@ -6,7 +6,7 @@ The modules of studies load pydantic and X.509, so they are imported only for a 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,6 +37,7 @@ from flobc.host.process_memory import keep_freed_memory
 from flobc.model_export.folder import is_model_folder, is_study_folder
 
 if TYPE_CHECKING:
+    from flobc.adapters.grpc import TlsSettings
     from flobc.studies.proof import StartedStudy
 
 
@@ -63,7 +64,7 @@ def verify(
     HOST:PORT,HOST:PORT (default: the newest run). Several parts of one chain are verified as one.
     """
     locations = location.list_parts(more)
-    tls = next((each for each in reversed(locations) if each.addresses), locations[0]).read_tls()
+    tls = _read_tls(locations)
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
         if more or full or key_file or secrets:
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
@@ -74,8 +75,7 @@ def verify(
             raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
         _verify_study_folder(folders[0], chain_id, federation, console, full=full)
         return
-    sources = [each.open_with_log if each.release.name else each.text for each in locations]
-    reader, segments = open_segments(sources, lambda: tls, key_file, secrets)
+    reader, segments = open_segments([*map(_get_source, locations)], lambda: tls, key_file, secrets)
     with _answering_failure(console):
         require_chain_id(reader.genesis, chain_id)
         with damage_breaks(0, "STUDY-11"):
@@ -108,6 +108,15 @@ def verify(
     console.answer({**data, "site_table": describe_site_table(table)}, shown)
     if not console.json:
         print_site_table(table)
+
+
+def _read_tls(locations: Sequence[ChainLocation]) -> TlsSettings | None:
+    """A release comes first, and has TLS settings of its own. So prefer those for other ledgers."""
+    return next((each for each in reversed(locations) if each.addresses), locations[0]).read_tls()
+
+
+def _get_source(location: ChainLocation) -> str | Callable[[], ChainReader]:
+    return location.open_with_log if location.release.name else location.text
 
 
 def _describe_report(report: VerifyReport) -> dict[str, object]:
