@@ -16,7 +16,7 @@ from typing import Any
 
 from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
 from flobc.chain.update_readers import describe_collusion
-from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
+from flobc.config.run_parameters import describe_site_scores
 from flobc.config.value_types import ValueType
 from flobc.data.table_encoding import read_encoding
 from flobc.data.task_uri import PREFIX, parse_data_name
@@ -300,7 +300,7 @@ def list_sources(proposal: Proposal) -> dict[str, str]:
 def _has_todays_ranges(proposal: Proposal) -> bool:
     """An earlier protocol version may have had wider ranges, and only its release can interpret such values."""
     try:
-        ResolvedSettings(params=proposal.genesis.params, training=decode_train_settings(proposal.genesis.training))
+        _list_training(proposal)  # this validates the params too
     except UsageError:
         return False
     return True
