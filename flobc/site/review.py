@@ -129,7 +129,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     if offline := review.overview.describe_offline(view):
         yield "offline", offline
     yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
-    if not _has_todays_ranges(proposal):
+    if _needs_its_release(proposal):
         yield "settings", f"not shown, because they are of {describe_protocol(view.protocol)}"
         return
     yield from show_design(proposal)
@@ -297,13 +297,15 @@ def list_sources(proposal: Proposal) -> dict[str, str]:
     return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
 
 
-def _has_todays_ranges(proposal: Proposal) -> bool:
+def _needs_its_release(proposal: Proposal) -> bool:
     """An earlier protocol version may have had wider ranges, and only its release can interpret such values."""
+    if is_current(proposal.genesis.version):  # a steward can approve it, and so must see all of it
+        return False
     try:
         _list_training(proposal)  # this validates the params too
     except UsageError:
-        return False
-    return True
+        return True
+    return False
 
 
 def _list_training(proposal: Proposal) -> dict[str, str]:
@@ -311,7 +313,7 @@ def _list_training(proposal: Proposal) -> dict[str, str]:
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:
-    has_rules = proposal.rounds and _has_todays_ranges(proposal)
+    has_rules = proposal.rounds and not _needs_its_release(proposal)
     return {
         "task": proposal.genesis.task,
         "dataset": proposal.dataset,
