@@ -55,6 +55,7 @@ class KubeApi:
     ports: dict[tuple[str, int], tuple[str, int]] = field(default_factory=dict)
     events: list[dict[str, Any]] = field(default_factory=list)
     execute: Callable[[str, list[str]], subprocess.CompletedProcess[bytes]] | None = None
+    objection: str = ""  # why no pod may be created
     address: str = ""
 
     def add_set(self, role: str, replicas: int, release: str = RELEASE, **environment: str) -> dict[str, Any]:
@@ -147,6 +148,9 @@ class KubeApi:
 
     def create_pod(self, pod: dict[str, Any]) -> tuple[int, Any]:
         """Status and body of a POST. The pod stays pending."""
+        if self.objection:
+            message = f'pods "{pod["metadata"]["name"]}" is forbidden: {self.objection}'
+            return 403, {"kind": "Status", "code": 403, "message": message}
         if pod["metadata"]["name"] in self.pods:
             return 409, {"kind": "Status", "code": 409}
         pod["metadata"]["uid"] = str(uuid.uuid4())

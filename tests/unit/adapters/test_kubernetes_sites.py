@@ -118,6 +118,18 @@ def test_these_paths_are_folders(api: KubeApi, runner: PodRunner, path: str) -> 
     assert [port["name"] for port in container["ports"]] == ["ledger", "trainer"]
 
 
+@pytest.mark.parametrize(
+    ("objection", "words"),
+    [("exceeded quota: team", r"refused .* \(exceeded quota: team\)"), ('User "site" cannot create', "not allowed")],
+)
+def test_invalid_pod_names_a_quota_apart_from_missing_rights(
+    api: KubeApi, runner: PodRunner, objection: str, words: str
+) -> None:
+    api.objection = objection
+    with pytest.raises(UsageError, match=words):
+        runner.start(RELAPSE)
+
+
 def test_a_job_has_only_a_login_which_ends_with_it(
     api: KubeApi, runner: PodRunner, logins: Logins, clock: Clock
 ) -> None:
