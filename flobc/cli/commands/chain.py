@@ -373,12 +373,11 @@ def open_source(location: ChainLocation, kafka: str | None, genesis_path: Path |
         if kafka is not None or genesis_path is not None:
             raise UsageError("--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as PATH.")
         return location.open()
-    if kafka is None and location.bundled_kafka is None:
-        raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
-    genesis = None if genesis_path is None else read_genesis(genesis_path)
     from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415 - needs the extra services
     from flobc.runtime.settings import find_kafka  # noqa: PLC0415
 
     settings = location.bundled_kafka if kafka is None else find_kafka(kafka, "archive")
-    assert settings is not None
+    if settings is None:
+        raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
+    genesis = None if genesis_path is None else read_genesis(genesis_path)
     return RemoteReader(location.addresses, location.read_tls(), settings, genesis)
