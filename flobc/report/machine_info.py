@@ -8,6 +8,7 @@ from importlib import metadata
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.version import __version__
 
 _MAX_BYTES = 1 << 20
@@ -27,7 +28,7 @@ def describe_machine() -> str:
     )
     return (
         f"{find_processor()}, {cores} cores, {platform.system()} {platform.machine()}, "
-        f"Python {platform.python_version()}, {versions}, FLoBC {__version__}"
+        f"Python {platform.python_version()}, {versions}, FLoBC {__version__} (protocol {PROTOCOL_VERSION})"
     )
 
 
