@@ -10,56 +10,56 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: flobc-addresses
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 data: {validators: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000'}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -67,7 +67,7 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: flobc-validator.flobc
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -92,7 +92,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: flobc-validator.flobc
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   policyName: flobc-validator.flobc
   validationActions: [Deny]
@@ -101,8 +101,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -115,8 +115,8 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   replicas: 1
   selector:
@@ -144,7 +144,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
       - name: explorer
-        image: flobc-explorer:0.1.0
+        image: flobc-explorer:1.0.0
         imagePullPolicy: IfNotPresent
         env:
         - {name: FLOBC_GENESIS, value: /chain/genesis}
@@ -200,8 +200,8 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -210,8 +210,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -231,8 +231,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-genesis}
@@ -243,8 +243,8 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-5'}
 spec:
@@ -275,7 +275,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: genesis
-        image: flobc-validator:0.1.0
+        image: flobc-validator:1.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
@@ -309,8 +309,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
@@ -373,8 +373,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -386,8 +386,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   serviceName: flobc-kafka
   replicas: 1
@@ -464,8 +464,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -477,8 +477,8 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   replicas: 1
   selector:
@@ -506,7 +506,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: ledger
-        image: flobc-ledger:0.1.0
+        image: flobc-ledger:1.0.0
         imagePullPolicy: IfNotPresent
         env:
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
@@ -568,8 +568,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -594,8 +594,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
@@ -630,8 +630,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
@@ -681,8 +681,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
@@ -702,8 +702,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
@@ -743,8 +743,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -766,8 +766,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 spec:
@@ -788,7 +788,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
@@ -817,7 +817,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 automountServiceAccountToken: false
@@ -827,7 +827,7 @@ kind: Role
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 rules:
@@ -849,7 +849,7 @@ kind: RoleBinding
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-reconfiguration}
@@ -861,7 +861,7 @@ kind: Job
 metadata:
   name: flobc-approve
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
 spec:
@@ -892,7 +892,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: reconfiguration
-        image: flobc-validator:0.1.0
+        image: flobc-validator:1.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, approve-values]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
@@ -929,7 +929,7 @@ kind: Job
 metadata:
   name: flobc-await
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
 spec:
@@ -960,7 +960,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: reconfiguration
-        image: flobc-validator:0.1.0
+        image: flobc-validator:1.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, await-values]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
@@ -996,8 +996,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -1008,8 +1008,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   serviceName: flobc-redis
   replicas: 1
@@ -1077,8 +1077,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: flobc-scripts
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
     \ the invitation.\nset -eu\nrole=$1\ndata=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
@@ -1099,8 +1099,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -1111,8 +1111,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-trainer
@@ -1145,7 +1145,7 @@ spec:
       shareProcessNamespace: true
       initContainers:
       - name: enrol
-        image: flobc-trainer:0.1.0
+        image: flobc-trainer:1.0.0
         imagePullPolicy: IfNotPresent
         command: [sh, /scripts/enrol.sh, trainer]
         env:
@@ -1170,7 +1170,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: trainer
-        image: flobc-trainer:0.1.0
+        image: flobc-trainer:1.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_trainer]
         env:
@@ -1250,8 +1250,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -1264,8 +1264,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-validator
@@ -1298,7 +1298,7 @@ spec:
       shareProcessNamespace: true
       initContainers:
       - name: enrol
-        image: flobc-validator:0.1.0
+        image: flobc-validator:1.0.0
         imagePullPolicy: IfNotPresent
         command: [sh, /scripts/enrol.sh, validator]
         env:
@@ -1324,7 +1324,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: validator
-        image: flobc-validator:0.1.0
+        image: flobc-validator:1.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_validator]
         env:
