@@ -36,7 +36,7 @@ EXTRAS = {
     "explorer": ("jinja2", "markupsafe", "starlette", "uvicorn"),
     "kubernetes": ("kubernetes",),
     "operator": ("markdown_it", "matplotlib", "optuna", "scipy"),
-    "results": ("jinja2", "matplotlib", "scipy"),
+    "results": ("jinja2", "scipy"),
     "flower": ("flwr",),
     "huggingface": ("transformers", "huggingface_hub", "peft", "timm"),
     "provenance": ("model_signing", "OpenSSL"),

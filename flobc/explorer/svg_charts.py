@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +13,7 @@ from flobc.chain.summary import BACKSTOPS, explain_outcome
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.report.axis_ticks import list_ticks
 from flobc.text.formatting import show_size
 
 WIDTH = 640
@@ -24,7 +24,6 @@ LEFT = 56
 RIGHT = 12
 TOP = 12
 BOTTOM = 36
-TICKS = 5
 _NAMES_WIDTH = 150
 _BAR_HEIGHT = 24
 MIN_SPAN = 1e-3
@@ -110,16 +109,6 @@ def describe_chart(title: str, unit: str, series: Sequence[Series]) -> str:
             f"{one.points[-1][0]:g}, between {min(values):.4g} and {max(values):.4g}"
         )
     return f"{title} in {unit}: {'; '.join(told)}."
-
-
-def list_ticks(low: float, high: float) -> list[float]:
-    """Return round numbers from below ``low`` to above ``high``."""
-    rough = (high - low) / (TICKS - 1)
-    size = 10.0 ** math.floor(math.log10(rough))
-    step = next(size * factor for factor in (1, 2, 2.5, 5, 10) if size * factor >= rough * (1 - 1e-9))
-    first = math.floor(low / step + 1e-9)
-    last = math.ceil(high / step - 1e-9)
-    return [round(number * step, 12) for number in range(first, last + 1)]
 
 
 def _widen(low: float, high: float) -> tuple[float, float]:

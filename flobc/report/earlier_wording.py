@@ -12,12 +12,10 @@ REWORDINGS: dict[int, tuple[tuple[str, str], ...]] = {}
 
 Texts are as in the files, so with HTML's escapes. Choose them so long that they occur nowhere else.
 """
-PLOTS_SINCE = 1
-"""The first version of that format with today's plots. The plots of earlier ones cannot be drawn again."""
 
 
 def restore_wording(content: bytes, version: int) -> bytes:
-    """Return a page or a table of this release as the format ``version`` had it."""
+    """Return a page, a plot or a table of this release as the format ``version`` had it."""
     for later in sorted((each for each in REWORDINGS if each > version), reverse=True):
         for text, before in REWORDINGS[later]:
             content = content.replace(text.encode(), before.encode())

@@ -1,49 +1,42 @@
 """Draw the forest plot and the calibration plots of a results page, as SVG that also prints in grey.
 
-All positions are fixed in inches, because a layout engine would double the time, and depend on the machine's fonts.
+A verifier draws them again and compares the bytes (RESULTS-13), so no plotting library and no font may influence them.
+All lengths are in points, from the top left corner.
 """
 
 from __future__ import annotations
 
-import io
 import math
-import warnings
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any
+from collections.abc import Sequence
+from dataclasses import dataclass
+from html import escape
 
-import matplotlib as mpl
-from matplotlib import style
-from matplotlib.axes import Axes
-from matplotlib.figure import Figure
-
+from flobc.report.axis_ticks import list_ticks
 from flobc.results.figures import LARGEST
 from flobc.results.pooling import Interval
 from flobc.results.summary import CHANCE, Line, PerformanceSummary, Stratum, show_interval
 from flobc.results.tables import capitalise, count_measured, list_points
 
-LIBRARY = f"matplotlib {mpl.__version__}"
 MOST_PANELS = 12
 """So many calibration plots fill a printed page."""
 _BLUE = "#1f4e79"
 _GREY = "#5c6570"
-_STYLE = {
-    "font.size": 8.5,
-    "axes.linewidth": 0.6,
-    "axes.spines.top": False,
-    "axes.spines.right": False,
-    "svg.hashsalt": "flobc",
-    "svg.fonttype": "none",
-    "text.parse_math": False,
-}
-_WIDTH = 7.2
-"""The width of a journal's page, in inches like the next three."""
-_ROW = 0.23
-_AXIS = 0.5
-_PANEL = 2.4
-_COUNTS = (0.29, 0.37)
-_PLOT = (0.4, 0.34)
-"""As shares of the width: where the columns of counts end, and the start and width of the forest."""
+_WIDTH = 516
+"""The width of a journal's page, 182 mm."""
+_FONT_SIZE = 8.5
+_TICK = 3
+_ROW = 16
+_AXIS = 36
+"""The room below an axis, for its numbers and its title."""
+_INDENT = 8
+_COUNTS = (150, 192)
+"""Where the forest plot's columns of counts end."""
+_FOREST = (208, 384)
+"""Where its axis begins and ends."""
+_PANEL = 172
+_PANEL_MARGINS = (46, 20)
+"""The room to the left of a calibration plot and above it."""
+_PANEL_SIDE = 116
 _LONGEST_LABEL = 22
 _AXES = {
     "binary": ("Predicted risk", "Observed proportion"),
@@ -54,25 +47,10 @@ _AXES = {
 
 def draw_plots(summary: PerformanceSummary) -> dict[str, bytes]:
     """Return the plots that the figures allow, by name. Some site must have measured the model."""
-    lines = [line for stratum in summary.strata for line in stratum.sites if list_points(line)]
-    with _styled():
-        plots = {"forest": _encode(_draw_forest(summary))}
-        if lines:
-            plots["calibration"] = _encode(_draw_calibration(summary, lines[:MOST_PANELS]))
+    plots = {"forest": _Forest(summary).draw()}
+    if lines := [line for stratum in summary.strata for line in stratum.sites if list_points(line)]:
+        plots["calibration"] = _draw_calibration(summary, lines[:MOST_PANELS])
     return plots
-
-
-@contextmanager
-def _styled() -> Iterator[None]:
-    with style.context(["default", _STYLE]), warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Glyph|Matplotlib currently does not support")  # the browser draws the text
-        yield
-
-
-def _encode(figure: Figure) -> bytes:
-    file = io.BytesIO()
-    figure.savefig(file, format="svg", metadata=dict.fromkeys(("Date", "Creator", "Format", "Type")))
-    return file.getvalue()
 
 
 def _shorten(text: str, longest: int = _LONGEST_LABEL) -> str:
@@ -91,92 +69,150 @@ def _find_limits(values: Sequence[float]) -> tuple[float, float]:
     return min(values) - margin, max(values) + margin
 
 
+@dataclass(frozen=True)
+class _Scale:
+    """Maps the values between two limits to the positions between two ends."""
+
+    limits: tuple[float, float]
+    ends: tuple[float, float]
+
+    def __call__(self, value: float) -> float:
+        (low, high), (start, end) = self.limits, self.ends
+        return start + (value - low) / (high - low) * (end - start)
+
+    @property
+    def middle(self) -> float:
+        return sum(self.ends) / 2
+
+    def list_ticks(self) -> list[tuple[float, str]]:
+        """Return the position and the label of each tick."""
+        low, high = self.limits
+        return [(self(tick), f"{tick:g}") for tick in list_ticks(low, high, steps=5) if low <= tick <= high]
+
+
+class _Drawing:
+    """Collects the elements of an SVG image."""
+
+    def __init__(self) -> None:
+        self._elements: list[str] = []
+
+    def add(self, tag: str, text: str = "", **attributes: float | str) -> None:
+        # Rounding hides the last digits of a float, which differ between machines.
+        shown = {name: each if isinstance(each, str) else f"{round(each, 1):g}" for name, each in attributes.items()}
+        pairs = " ".join(f'{name.replace("_", "-")}="{value}"' for name, value in shown.items())
+        self._elements.append(f"<{tag} {pairs}>{escape(text)}</{tag}>" if text else f"<{tag} {pairs}/>")
+
+    def write(self, x: float, y: float, text: str, anchor: str = "start", **style: str) -> None:
+        """Write a line of text whose middle is at the height ``y``."""
+        self.add("text", text, x=x, y=y + _FONT_SIZE / 3, text_anchor=anchor, **style)
+
+    def connect(self, xs: Sequence[float], ys: Sequence[float], stroke: str = "black", **style: str) -> None:
+        self.add("line", x1=xs[0], y1=ys[0], x2=xs[1], y2=ys[1], stroke=stroke, **style)
+
+    def add_reference(self, xs: Sequence[float], ys: Sequence[float]) -> None:
+        self.connect(xs, ys, _GREY, stroke_dasharray="3 2")
+
+    def add_x_axis(self, scale: _Scale, y: float, title: str) -> None:
+        self.connect(scale.ends, (y, y))
+        for x, label in scale.list_ticks():
+            self.connect((x, x), (y, y + _TICK))
+            self.write(x, y + _TICK + _FONT_SIZE, label, "middle")
+        self.write(scale.middle, y + _AXIS - _FONT_SIZE, title, "middle")
+
+    def add_y_axis(self, scale: _Scale, x: float, title: str) -> None:
+        self.connect((x, x), scale.ends)
+        for y, label in scale.list_ticks():
+            self.connect((x - _TICK, x), (y, y))
+            self.write(x - 2 * _TICK, y, label, "end")
+        if title:  # the rotation exchanges the two coordinates
+            self.write(-scale.middle, x - _AXIS, title, "middle", transform="rotate(-90)")
+
+    def encode(self, height: float) -> bytes:
+        start = (
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}pt" height="{height:g}pt" '
+            f'viewBox="0 0 {_WIDTH} {height:g}" font-family="Helvetica, Arial, sans-serif" font-size="{_FONT_SIZE}" '
+            'stroke-width="0.7">'
+        )
+        return "\n".join([start, '<rect width="100%" height="100%" fill="white"/>', *self._elements, "</svg>"]).encode()
+
+
 class _Forest:
     """Draws rows from the top down."""
 
-    def __init__(self, summary: PerformanceSummary, axes: Axes) -> None:
-        self._findings = summary
-        self._axes = axes
+    def __init__(self, summary: PerformanceSummary) -> None:
+        self._summary = summary
+        self._drawing = _Drawing()
+        self._y = _ROW / 2
         self._largest = max(each.patients for each in summary.measured)
-        self.row = 0.0
-        self.shown: list[float] = []
+        self._chance = CHANCE.get(summary.main)
+        estimates = [line.estimate(summary.main) for stratum in summary.strata for line in stratum.lines]
+        values = [end for each in estimates if each is not None for end in _get_ends(each)]
+        self._scale = _Scale(_find_limits(values if self._chance is None else [self._chance, *values]), _FOREST)
 
-    def write(self, left: float, text: str, **options: Any) -> None:
-        place = (left - _PLOT[0]) / _PLOT[1]
-        self._axes.text(place, self.row + 0.2, text, transform=self._axes.get_yaxis_transform(), **options)
+    def draw(self) -> bytes:
+        title = _shorten(capitalise(self._summary.get_title(self._summary.main)))
+        self._drawing.write(0, self._y, "Site", font_weight="bold")
+        self._write_figures(list(count_measured(self._summary, Line("", ()))), f"{title} (95 % CI)", "bold")
+        for stratum in self._summary.strata:
+            self._add_stratum(stratum)
+        bottom = self._y + _ROW * 3 / 4
+        if self._chance is not None:
+            self._drawing.add_reference([self._scale(self._chance)] * 2, (_ROW, bottom))
+        self._drawing.add_x_axis(self._scale, bottom, title)
+        return self._drawing.encode(bottom + _AXIS)
 
-    def write_figures(self, counts: Sequence[str], estimate: str, weight: str) -> None:
-        for right, text in (*zip(_COUNTS, counts, strict=False), (0.995, estimate)):
-            self.write(right, text, ha="right", weight=weight)
+    def _write_figures(self, counts: Sequence[str], estimate: str, weight: str) -> None:
+        for right, text in (*zip(_COUNTS, counts, strict=False), (_WIDTH - 2, estimate)):
+            self._drawing.write(right, self._y, text, "end", font_weight=weight)
 
-    def add_stratum(self, stratum: Stratum) -> None:
-        self.row += 1.3
-        self.write(0, stratum.title, style="italic")
+    def _add_stratum(self, stratum: Stratum) -> None:
+        self._y += _ROW * 5 / 4
+        self._drawing.write(0, self._y, stratum.title, font_style="italic")
         for line in stratum.lines:
-            self.row += 1
+            self._y += _ROW
             self._add_line(line, is_counted=bool(stratum.clause))
-        if fit := stratum.pooled.fit_random_effects(self._findings.main):
-            self.row += 1
-            self.write(0.015, f"Heterogeneity: I² = {100 * fit.i_squared:.0f} %", color=_GREY)
+        if fit := stratum.pooled.fit_random_effects(self._summary.main):
+            self._y += _ROW
+            self._drawing.write(_INDENT, self._y, f"Heterogeneity: I² = {100 * fit.i_squared:.0f} %", fill=_GREY)
 
     def _add_line(self, line: Line, *, is_counted: bool) -> None:
+        drawing, y = self._drawing, self._y
         weight = "bold" if line.is_pooled else "normal"
-        self.write(0.015, _shorten(line.name), weight=weight)
-        if (found := line.estimate(self._findings.main)) is None:
-            self.write(0.995, _shorten(line.gap, 3 * _LONGEST_LABEL), ha="right", color=_GREY, style="italic")
+        drawing.write(_INDENT, y, _shorten(line.name), font_weight=weight)
+        if (found := line.estimate(self._summary.main)) is None:
+            drawing.write(_WIDTH - 2, y, _shorten(line.gap, 3 * _LONGEST_LABEL), "end", fill=_GREY, font_style="italic")
             return
-        self.write_figures(list(count_measured(self._findings, line).values()), show_interval(found), weight)
-        low, high = _get_ends(found)
-        self.shown += [low, high]
-        row = self.row
+        self._write_figures(list(count_measured(self._summary, line).values()), show_interval(found), weight)
+        low, high = map(self._scale, _get_ends(found))
+        x = self._scale(found.value)
         if line.is_pooled:
-            self._axes.fill([low, found.value, high, found.value], [row, row - 0.33, row, row + 0.33], color="black")
+            corners = ((low, y), (x, y - _ROW / 3), (high, y), (x, y + _ROW / 3))
+            drawing.add("polygon", points=" ".join(f"{a:.1f},{b:.1f}" for a, b in corners), stroke="black")
             return
-        size = max(2.5, 8 * math.sqrt(line.patients / self._largest))
-        self._axes.plot([low, high], [row, row], color=_BLUE, linewidth=1)
-        self._axes.plot(found.value, row, "s", color=_BLUE, markersize=size, mfc=_BLUE if is_counted else "white")
+        side = max(2.5, _ROW / 2 * math.sqrt(line.patients / self._largest))  # the area shows the site's weight
+        drawing.connect((low, high), (y, y), _BLUE, stroke_width="1")
+        fill = _BLUE if is_counted else "white"
+        drawing.add("rect", x=x - side / 2, y=y - side / 2, width=side, height=side, stroke=_BLUE, fill=fill)
 
 
-def _draw_forest(summary: PerformanceSummary) -> Figure:
-    figure = Figure()
-    axes = figure.add_axes((0, 0, 1, 1), yticks=[])
-    title = _shorten(capitalise(summary.get_title(summary.main)))
-    forest = _Forest(summary, axes)
-    forest.write(0, "Site", weight="bold")
-    forest.write_figures(list(count_measured(summary, Line("", ()))), f"{title} (95 % CI)", "bold")
-    for stratum in summary.strata:
-        forest.add_stratum(stratum)
-    bottom = forest.row + 0.8
-    if (chance := CHANCE.get(summary.main)) is not None:
-        axes.plot([chance, chance], [0.6, bottom], "--", color=_GREY, linewidth=0.7)
-        forest.shown.append(chance)
-    height = _ROW * (bottom + 0.6) + _AXIS
-    figure.set_size_inches(_WIDTH, height)
-    axes.set_position((_PLOT[0], _AXIS / height, _PLOT[1], 1 - _AXIS / height))
-    axes.set(xlim=_find_limits(forest.shown), ylim=(bottom, -0.6), xlabel=title)
-    axes.locator_params(axis="x", nbins=5)
-    axes.spines["left"].set_visible(False)
-    return figure
-
-
-def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> Figure:
+def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> bytes:
     columns = 2 if len(lines) == 4 else min(3, len(lines))
-    rows = math.ceil(len(lines) / columns)
-    figure = Figure((_WIDTH, rows * _PANEL))
     points = [list_points(line) for line in lines]
     values = [value for site in points for _, predicted, seen in site for value in (predicted, *_get_ends(seen))]
     limits = _find_limits(values if summary.kind == "number" else [0, *values])
-    across, upwards = _AXES.get(summary.kind, ("Mean prediction", "Mean outcome"))
+    x_title, y_title = _AXES.get(summary.kind, ("Mean prediction", "Mean outcome"))
+    drawing = _Drawing()
     for place, (line, site) in enumerate(zip(lines, points, strict=True)):
         row, column = divmod(place, columns)
-        left = (_WIDTH - columns * _PANEL) / 2 + (column + 0.26) * _PANEL
-        axes = figure.add_axes((left / _WIDTH, (rows - row - 0.8) / rows, 0.68 * _PANEL / _WIDTH, 0.68 / rows))
-        _, predicted, seen = zip(*site, strict=True)
-        lows, highs = zip(*map(_get_ends, seen), strict=True)
-        axes.plot(limits, limits, "--", color=_GREY, linewidth=0.7)
-        axes.vlines(predicted, lows, highs, color=_BLUE, linewidth=0.8)
-        axes.plot(predicted, [each.value for each in seen], "o", color=_BLUE, markersize=3.5)
-        axes.set(xlim=limits, ylim=limits, xlabel=across, ylabel="" if column else upwards)
-        axes.set_title(_shorten(line.name), y=1, size="medium", weight="bold")
-        axes.locator_params(nbins=5, steps=[1, 2, 2.5, 5, 10])
-    return figure
+        left = (_WIDTH - columns * _PANEL) / 2 + column * _PANEL + _PANEL_MARGINS[0]
+        top = row * _PANEL + _PANEL_MARGINS[1]
+        across = _Scale(limits, (left, left + _PANEL_SIDE))
+        up = _Scale(limits, (top + _PANEL_SIDE, top))
+        drawing.write(across.middle, top - _FONT_SIZE, _shorten(line.name), "middle", font_weight="bold")
+        drawing.add_x_axis(across, top + _PANEL_SIDE, x_title)
+        drawing.add_y_axis(up, left, "" if column else y_title)
+        drawing.add_reference(across.ends, up.ends)
+        for _, predicted, seen in site:
+            drawing.connect([across(predicted)] * 2, [up(end) for end in _get_ends(seen)], _BLUE)
+            drawing.add("circle", cx=across(predicted), cy=up(seen.value), r=2, fill=_BLUE)
+    return drawing.encode(math.ceil(len(lines) / columns) * _PANEL)

@@ -7,7 +7,6 @@ page that a steward is reading.
 from __future__ import annotations
 
 import json
-import threading
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -43,7 +42,7 @@ from flobc.site.study_results import build_results, build_series_results, read_d
 from flobc.studies.reports import OutcomeProof, read_outcome
 
 _KEPT_RESULTS = 8
-"""Drawing a study's plots takes seconds. A reader compares only a few studies at a time."""
+"""Checking a study's reports takes time. A reader compares only a few studies at a time."""
 
 
 @dataclass(frozen=True)
@@ -89,7 +88,6 @@ class StewardPages:
     def __init__(self, client: SiteClient, options: str) -> None:
         self._client = client
         self._options = options
-        self._drawing = threading.Lock()  # matplotlib is not thread-safe
         self._get_results = lru_cache(_KEPT_RESULTS)(self._render_results)
 
     def resolve(self, path: str) -> Page | bytes:
@@ -128,8 +126,7 @@ class StewardPages:
         )
         if not (sources and subject.has_results):
             raise NotFoundError(f"No site has reported results of {subject.name}.")
-        with self._drawing:
-            return self._get_results(sources, is_series=subject.name != subject.views[0].name)
+        return self._get_results(sources, is_series=subject.name != subject.views[0].name)
 
     def _render_results(
         self, sources: tuple[tuple[OutcomeProof, str | None], ...], *, is_series: bool

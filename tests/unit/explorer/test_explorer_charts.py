@@ -13,10 +13,10 @@ from flobc.explorer.svg_charts import (
     WIDTH,
     Series,
     draw_chart,
-    list_ticks,
     show_millionths,
     show_percent,
 )
+from flobc.report.axis_ticks import list_ticks
 from flobc.text.formatting import show_size
 
 VALUES = st.floats(-1e9, 1e9, allow_nan=False)

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from flobc import Outcomes, extras
 from flobc.errors import DataError
+from flobc.report.earlier_wording import REWORDINGS
 from flobc.report.results_page import FILES, PAGE, check_results, render_results, summarise_results
 from flobc.results.cohort import describe_numbers
 from flobc.results.disclosure import release, suppress_cells
@@ -140,24 +141,56 @@ def test_invalid_file_of_results(tmp_path, name):
         check_results(results, tmp_path)
 
 
-def test_what_cannot_be_checked_is_said(tmp_path, monkeypatch):
+def test_invalid_plot_of_another_model(tmp_path):
     """RESULTS-13."""
     results = gather(draw_figures("binary", 100))
     files = render_results(results)
-
-    def check(page):
-        save(tmp_path, files | {PAGE: page})
-        return " ".join(check_results(results, tmp_path))
-
-    assert not check(files[PAGE])
-    redrawn = files[PAGE].replace(b"base64,", b"base64,AAAA")
-    older = redrawn.replace(b"matplotlib 3", b"matplotlib 2")
-    assert "plots in results.html were not checked" in check(older)
-    for page in (redrawn, older.replace(b"is better", b"is worse")):
+    save(tmp_path, files)
+    assert not check_results(results, tmp_path)
+    better = render_results(gather(draw_figures("binary", 100, 3)))[PAGE]
+    for own, other in zip(*(re.findall(rb"<img [^>]*>", page) for page in (files[PAGE], better)), strict=True):
+        save(tmp_path, files | {PAGE: files[PAGE].replace(own, other)})
         with pytest.raises(DataError, match="differs"):
-            check(page)
+            check_results(results, tmp_path)
+
+
+def test_what_cannot_be_checked_is_said(tmp_path, monkeypatch):
+    """RESULTS-13."""
     monkeypatch.setitem(extras.EXTRAS, "results", ("not_installed",))
-    assert "were not compared" in check(b"")
+    assert "were not compared" in " ".join(check_results(gather(draw_figures("binary", 100)), tmp_path))
+
+
+def read_plots(page):
+    return [ElementTree.fromstring(base64.b64decode(plot)) for plot in re.findall(rb'base64,([^"]*)', page)]
+
+
+def test_an_earlier_wording_is_restored_in_the_plots_too(monkeypatch):
+    """RESULTS-13."""
+    monkeypatch.setitem(REWORDINGS, 2, (("Predicted risk", "Forecast"),))
+    _, calibration = read_plots(render_results(gather(draw_figures("binary", 100)), 1)[PAGE])
+    assert "Forecast" in calibration.itertext()
+
+
+def read_axis(plot, anchor, coordinate):
+    """Return the function from a position to its value, as a reader gets it from the numbers at the ticks."""
+    labels = [each for each in plot.iterfind("{*}text") if re.fullmatch(r"0|1|0\.\d+", each.text)]
+    ticks = [(float(each.get(coordinate)), float(each.text)) for each in labels if each.get("text-anchor") == anchor]
+    return np.poly1d(np.polyfit(*zip(*ticks, strict=True), 1))
+
+
+def test_the_plots_show_the_figures_of_the_tables():
+    results = gather(draw_figures("binary", 300))
+    forest, calibration = read_plots(render_results(results)[PAGE])
+    (row,) = read_table(results, "performance")
+    (interval,) = forest.iterfind("{*}line[@stroke-width]")
+    ends = read_axis(forest, "middle", "x")([float(interval.get(end)) for end in ("x1", "x2")])
+    assert ends == pytest.approx([float(row["AUC lower"]), float(row["AUC upper"])], abs=0.002)
+    across, up = read_axis(calibration, "middle", "x"), read_axis(calibration, "end", "y")
+    baseline = 2.8  # a label stands so far below its tick
+    circles = calibration.iterfind("{*}circle")
+    drawn = [(across(float(each.get("cx"))), up(float(each.get("cy")) + baseline)) for each in circles]
+    rows = [(float(each["Predicted"]), float(each["Observed"])) for each in read_table(results, "calibration")]
+    assert np.array(drawn) == pytest.approx(np.array(rows), abs=0.002)
 
 
 def test_names_stay_text():
@@ -176,8 +209,8 @@ def test_names_stay_text():
     assert set(files) == set(FILES)
     page = files.pop(PAGE)
     assert b"<script" not in page
-    for plot in re.findall(rb'base64,([^"]*)', page):
-        assert name in ElementTree.fromstring(base64.b64decode(plot)).itertext()
+    for plot in read_plots(page):
+        assert name in plot.itertext()
     assert not re.search(rb'(?m)(^|[,;])"?[=@]', b"".join(files.values()))
 
 
@@ -203,6 +236,7 @@ def test_no_accepted_figures_break_the_page(kind, random):
             figures = parse_figures(json.dumps(data))
     files = render_results(gather(figures, honest, release(figures, min(5, figures.min_patients), b"")))
     assert not re.search(rb"\bnan\b", b"".join(files[name] for name in files if name != PAGE))
+    assert not re.search(rb"\b(nan|inf)\b", b"".join(map(ElementTree.tostring, read_plots(files[PAGE]))))
 
 
 @pytest.mark.parametrize(
