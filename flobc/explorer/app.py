@@ -13,6 +13,7 @@ from typing import Any
 import h11
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
+from starlette.middleware.trustedhost import TrustedHostMiddleware
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
@@ -151,11 +152,12 @@ HEADERS = {
     "cross-origin-resource-policy": "same-origin",
     "cache-control": "no-cache",
 }
+LOCAL_HOSTS = ("127.0.0.1", "localhost")
 _ENCODED = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
 
 
-def build_site(explorer: Explorer) -> Site:
-    """Return the ASGI application of an explorer; the caller starts and closes the explorer."""
+def build_site(explorer: Explorer, host: str) -> Site:
+    """Return the ASGI application of an explorer on ``host``; the caller starts and closes the explorer."""
     pages = Pages(explorer)
     training = TrainingPages(explorer)
     live = _Live(explorer)
@@ -196,14 +198,18 @@ def build_site(explorer: Explorer) -> Site:
     ]
     handlers: Any = {HTTPException: _build_error_page(explorer), FlobcError: _build_error_page(explorer)}
     site = Starlette(routes=routes, lifespan=lifespan, exception_handlers=handlers)
-    return wrap(site, routes, explorer.meter)
+    return wrap(site, routes, explorer.meter, host)
 
 
-def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter) -> Site:
+def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -> Site:
     """Return the application with security headers on every answer, including streams and errors.
 
     An answer's own headers take precedence. ``meter`` counts and times each answer under the path of its route.
+    On a local ``host``, requests for other names are refused, because any web site can point its own name at this
+    machine (DNS rebinding).
     """
+    if host in LOCAL_HOSTS:
+        site = TrustedHostMiddleware(site, LOCAL_HOSTS)
     names = {item.app if isinstance(item, Mount) else item.endpoint: item.path for item in routes}
 
     async def answer(scope: Any, receive: Any, send: Any) -> None:

@@ -10,22 +10,18 @@ from typing import Any
 
 import uvicorn
 from starlette.applications import Starlette
-from starlette.middleware import Middleware
-from starlette.middleware.trustedhost import TrustedHostMiddleware
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from flobc.errors import FlobcError, NotFoundError, UsageError
-from flobc.explorer.app import Site, wrap
+from flobc.explorer.app import LOCAL_HOSTS, Site, wrap
 from flobc.explorer.server import STOP_S, build_config, describe_listener, open_listener
 from flobc.explorer.svg_charts import HERE, build_environment
 from flobc.ports.telemetry import SILENCE
 from flobc.text.formatting import show_text
 
-_HOSTS = ("127.0.0.1", "localhost")
-"""Requests for other names are refused, because any web site can point its own name here (DNS rebinding)."""
 _DOCUMENT_POLICY = (
     "default-src 'none'; img-src data:; style-src 'unsafe-inline'; form-action 'none'; base-uri 'none'; "
     "frame-ancestors 'none'"
@@ -48,10 +44,10 @@ Resolver = Callable[[str], Page | bytes]
 @contextmanager
 def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
     """Context manager: serve pages, and yield their URL. **Raises** UsageError unless the address is local and free."""
-    if host not in _HOSTS:
+    if host not in LOCAL_HOSTS:
         raise UsageError("These pages have no login, so they stay on this machine; leave --host out, and use ssh -L.")
     with open_listener(f"{host}:{port}") as listener:
-        server = uvicorn.Server(build_config(_build_site(resolve)))
+        server = uvicorn.Server(build_config(_build_site(resolve, host)))
         thread = threading.Thread(target=server.run, args=([listener],), name="flobc-web", daemon=True)
         thread.start()
         try:
@@ -61,7 +57,7 @@ def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
             thread.join(2 * STOP_S)
 
 
-def _build_site(resolve: Resolver) -> Site:
+def _build_site(resolve: Resolver, host: str) -> Site:
     templates = build_environment()
     # Rendered markup is a subclass of str, and keeps its lines.
     templates.finalize = lambda value: show_text(value) if type(value) is str else value
@@ -84,5 +80,4 @@ def _build_site(resolve: Resolver) -> Site:
         Mount("/static", StaticFiles(directory=HERE / "static")),
         Route("/{path:path}", answer),
     ]
-    hosts = Middleware(TrustedHostMiddleware, allowed_hosts=_HOSTS)
-    return wrap(Starlette(routes=routes, middleware=[hosts]), routes, SILENCE)
+    return wrap(Starlette(routes=routes), routes, SILENCE, host)

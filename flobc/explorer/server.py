@@ -87,7 +87,7 @@ class WebServer:
     def start_on(self, listener: socket.socket, host: str) -> str:
         """Like ``start``, but use a socket that already listens. ``host``: host name for the URL."""
         try:
-            config = build_config(build_site(self._explorer), self._files)
+            config = build_config(build_site(self._explorer, host), self._files)
             config.load()
         except (OSError, ValueError) as error:
             listener.close()

@@ -43,10 +43,10 @@ def read_until(connection: socket.socket, words: bytes) -> None:
     "half",
     [
         b"",
-        b"GET / HTTP/1.1\r\nHost: a",
-        b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\n",
-        b"POST /verify HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n",
-        b"POST /training/compare HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost: localhost",
+        b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\nGET / HTTP/1.1\r\n",
+        b"POST /verify HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n",
+        b"POST /training/compare HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n",
     ],
 )
 def test_who_does_not_send_a_whole_request_in_time_is_hung_up_on(half: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -63,10 +63,10 @@ def test_who_does_not_send_a_whole_request_in_time_is_hung_up_on(half: bytes, mo
 def test_a_connection_that_is_kept_and_a_stream_outlive_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limiting, "HEAD_S", 1.0)  # a busy machine sends late
     with explored(1) as viewer, connect(viewer) as connection:
-        connection.sendall(b"GET /events HTTP/1.1\r\nHost: a\r\n\r\n")
+        connection.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
         with connect(viewer) as kept, connect(viewer) as silent:
             for _ in range(2):
-                kept.sendall(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n")
+                kept.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 read_until(kept, b"alive")
                 read_to_the_end(silent)  # the deadline has passed
         viewer.simulation.grow()
@@ -104,7 +104,7 @@ def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         for _ in range(4):
             connections.enter_context(connect(viewer)).sendall(b"GET / HTTP/1.1\r\n")
         with connect(viewer) as told:
-            told.sendall(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n")
+            told.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
             assert read_to_the_end(told).startswith(b"HTTP/1.1 503 ")
             for _ in range(2):
                 connections.enter_context(connect(viewer))

@@ -60,6 +60,19 @@ def test_what_cannot_be_served_is_one_sentence(tmp_path: Path) -> None:
         WebServer(viewer.explorer, (tmp_path / "none.pem", tmp_path / "none.key")).start("127.0.0.1:0")
 
 
+@pytest.mark.parametrize(("host", "status"), [("127.0.0.1", 400), ("0.0.0.0", 200)])
+def test_only_a_public_address_answers_to_any_name(host: str, status: int) -> None:
+    with explored(0) as viewer:
+        chain = viewer.simulation
+        server = WebServer(Explorer(watch_ledgers([chain.address], None, chain.chain.genesis), True))
+        try:
+            address = server.start(f"{host}:0").replace(host, "127.0.0.1") + "/healthz"
+            assert httpx.get(address).status_code == 200
+            assert httpx.get(address, headers={"host": "example.org"}).status_code == status
+        finally:
+            server.stop()
+
+
 def test_certificate_and_key_go_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLOBC_GENESIS", "genesis")
     monkeypatch.setenv("FLOBC_LEDGERS", "ledger:7100")
