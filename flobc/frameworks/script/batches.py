@@ -20,6 +20,7 @@ def count_examples(data: Any, argument: str) -> int:
     >>> count_examples(([[0.1], [0.2], [0.3]], [0, 1, 1]), "training")
     3
     """
+    choice = "NUMBER" if argument == "training" else "DATA with a length"
     if isinstance(data, Integral) and int(data) > 0:
         return int(data)
     if isinstance(data, tuple | Mapping) and data:  # inputs and labels
@@ -27,14 +28,25 @@ def count_examples(data: Any, argument: str) -> int:
     if isinstance(data, list) and data and all(hasattr(each, "batch_sampler") for each in data):
         return sum(count_examples(each, argument) for each in data)
     if hasattr(data, "batch_sampler"):
+        if data.batch_sampler is None:
+            raise UsageError(
+                f"With batch_size=None, an item may be a batch or an example; give flobc.federate {argument}={choice}."
+            )
         data = data.sampler if isinstance(data.sampler, SubsetRandomSampler | list | range) else data.dataset
     try:
         return len(data)
     except TypeError:
-        choice = "NUMBER" if argument == "training" else "DATA with a length"
         raise UsageError(
             f"FLoBC cannot count the {argument} examples; give flobc.federate {argument}={choice}."
         ) from None
+
+
+def count_validation(loader: Any, seen: int) -> int:
+    """Return the number of a loader's examples, or of those that were ``seen`` if only iterating can count them."""
+    try:
+        return count_examples(loader, "validation")
+    except UsageError:
+        return seen
 
 
 def count_batch(batch: Any) -> int:

@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Any
 
 from flobc.errors import UsageError
-from flobc.frameworks.script.batches import count_batch, count_examples
+from flobc.frameworks.script.batches import count_batch, count_examples, count_validation
 from flobc.frameworks.script.exchange import OWN_RANKS, Exchange, Loop
 
 
@@ -80,7 +80,7 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, A
     data = _without_setup(trainer.datamodule or lightning.LightningDataModule())
     data.val_dataloader = lambda: loader
     results = validator.validate(_without_setup(trainer.lightning_module), datamodule=data, verbose=False)
-    examples = count_examples(loader, "validation")
+    examples = count_validation(loader, sum(sizes))
     return {name: value for result in results for name, value in result.items()}, sum(sizes), examples
 
 

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import UsageError
-from flobc.frameworks.script.batches import count_batch, count_examples, move_batch
+from flobc.frameworks.script.batches import count_batch, count_examples, count_validation, move_batch
 from flobc.frameworks.script.exchange import Exchange, Loop
 from flobc.frameworks.script.overwrites import unwrap_optimizer
 from flobc.frameworks.script.weights import unwrap
@@ -55,8 +55,7 @@ def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, fl
         for name, value in figures.items():
             sums[name] += size * float(value)
         seen += size
-    is_counted = hasattr(getattr(batches, "dataset", None), "__len__")
-    examples = count_examples(batches, "validation") if is_counted else seen
+    examples = count_validation(batches, seen) if hasattr(batches, "batch_sampler") else seen
     return {name: total / seen for name, total in sums.items()}, seen, examples
 
 

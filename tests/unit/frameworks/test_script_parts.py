@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 from flobc import UsageError
+from flobc.frameworks.script.batches import count_examples, count_validation
 from flobc.frameworks.script.ranks import Ranks
 from flobc.frameworks.script.weights import Weights
 
@@ -29,6 +30,14 @@ def test_a_buffer_that_is_not_exchanged_must_keep_its_value(first, tmp_path):
 
 
 @pytest.mark.slow
+def test_a_loader_of_ready_batches_is_not_counted_by_its_length():
+    loader = torch.utils.data.DataLoader([torch.zeros(8, 2)] * 3, batch_size=None)
+    with pytest.raises(UsageError, match="training=NUMBER"):
+        count_examples(loader, "training")
+    assert count_validation(loader, seen=24) == 24
+    assert count_validation(torch.utils.data.DataLoader(range(30), batch_size=8, drop_last=True), seen=24) == 30
+
+
 def test_keras_counts_examples_and_neither_inputs_nor_batches(monkeypatch):
     monkeypatch.setenv("KERAS_BACKEND", "torch")
     keras = pytest.importorskip("keras")
