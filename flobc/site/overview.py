@@ -288,7 +288,7 @@ def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, .
     """Return the studies that the site or the board knows, but this release cannot read (STUDY-16)."""
     unreadable = (item for item in state.participations if not is_readable(item.protocol))
     own = {item.study: OtherVersion(item.name, item.protocol) for item in unreadable}
-    return tuple({**own, **board.other_versions}.values())
+    return tuple({**own, **board.list_unanswerable()}.values())
 
 
 def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyView:

@@ -6,6 +6,7 @@ what there is to decide. What protects the site is in its own state (``consent.p
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
@@ -106,6 +107,14 @@ class Board:
         named = [study for study in self.studies.values() if study.proposed.proposal.name == name]
         return max(reversed(named), key=rank, default=None)
 
+    def list_unanswerable(self) -> dict[bytes, OtherVersion]:
+        """Return the unreadable studies that a steward should see: each proposer's newest that it has not stopped."""
+        by_proposer: dict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=MAX_OPEN_PROPOSALS))
+        for study, other in self.other_versions.items():
+            if not other.is_stopped:
+                by_proposer[other.proposer].append(study)
+        return {study: self.other_versions[study] for studies in by_proposer.values() for study in studies}
+
     def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
         """Yield the study that delivered this one's first model, the study before that one, and so on."""
         order = list(self.studies)
@@ -170,17 +179,20 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
         require(board.federation.newest.find_card(record.site), "the proposer is no member")
         return replace(board, other_versions={**board.other_versions, record.digest: other})
     if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
-        return _note_consent(board, record) if record.kind == Consent.__name__ else board
+        return _note_answer(board, record)
     if record.kind == Report.__name__:
         return _apply_report(board, record)
     cls, apply = _KINDS[record.kind]
     return apply(board, record, decode(get_layout(cls, record), record.body))
 
 
-def _note_consent(board: Board, record: BoardRecord) -> Board:
-    """Note who consented to a study that this release cannot read, because it may have cost privacy (STUDY-10)."""
+def _note_answer(board: Board, record: BoardRecord) -> Board:
+    """Note the end of a study that this release cannot read, and consents, which may have cost privacy (STUDY-10)."""
     other = board.other_versions[record.study]
-    other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
+    if record.kind == Consent.__name__:
+        other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
+    elif record.kind == Stop.__name__ and record.site == other.proposer:
+        other = replace(other, is_stopped=True)
     return replace(board, other_versions={**board.other_versions, record.study: other})
 
 

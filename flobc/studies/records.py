@@ -249,12 +249,16 @@ class OtherVersion:
     Attributes:
         name: The study's name.
         version: Its protocol version.
+        proposer: The key of the site that proposed it.
         consented: The keys of the sites with a Consent to it.
+        is_stopped: Whether its proposer has stopped it.
     """
 
     name: str
     version: int
+    proposer: bytes = b""
     consented: tuple[bytes, ...] = ()
+    is_stopped: bool = False
 
     def __str__(self) -> str:
         return f"it has {describe_protocol(self.version)}"
@@ -276,7 +280,8 @@ def find_other_version(record: BoardRecord) -> OtherVersion | None:
     version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
     if version is None or is_readable(version):
         return None
-    return OtherVersion(decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)]).name, version)
+    head = decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)])
+    return OtherVersion(head.name, version, record.site)
 
 
 def decode_body(cls: type[Body], record: BoardRecord) -> Body:

@@ -9,10 +9,11 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.layouts import describe_layouts
 from flobc.protocol.releases import LAYOUTS
 from flobc.protocol.sync_schemes import SyncParams
-from flobc.studies.board import Board, apply_record, build_board
+from flobc.site.overview import list_other_versions
+from flobc.studies.board import MAX_OPEN_PROPOSALS, Board, apply_record, build_board
 from flobc.studies.consent import SiteState, compute_spent, find_unknown_consent, has_forgotten, restore_account
 from flobc.studies.federation import approve_version, build_card, build_next_version
-from flobc.studies.records import BoardRecord, Consent
+from flobc.studies.records import BoardRecord, Consent, Stop
 from tests.support.studies import (
     FEDERATION,
     GENESIS,
@@ -43,6 +44,19 @@ def test_a_stolen_key_stops_a_site_only_until_it_is_replaced() -> None:
     board = read_board([*stolen, *approvals, proposals[1]])
     assert find_unknown_consent(SiteState(new.public_key, board.federation), board) is None
     assert [other.name for other in board.other_versions.values()] == ["a"]
+
+
+def test_a_member_cannot_fill_the_stewards_page_with_later_proposals() -> None:
+    later = replace(GENESIS, version=255)
+    wanted, stopped = (sign("east", build_proposal(name, genesis=later)) for name in ("wanted", "stopped"))
+    flood = [sign("north", build_proposal(f"n{number}", genesis=later)) for number in range(3 * MAX_OPEN_PROPOSALS)]
+    consent = sign("south", Consent(stopped.digest, bytes(32), None, 0))
+    stops = [sign("north", Stop(wanted.digest, "")), sign("east", Stop(stopped.digest, ""))]
+    board = read_board([wanted, stopped, consent, *flood, *stops])
+    state = SiteState(KEYS["south"].public_key, FEDERATION)
+    names = [other.name for other in list_other_versions(state, board)]
+    assert names == ["wanted", *(f"n{number}" for number in range(2 * MAX_OPEN_PROPOSALS, len(flood)))]
+    assert "stopped" in find_unknown_consent(state, board)
 
 
 def test_a_proposal_that_its_release_refused_erases_no_study_after_an_upgrade(monkeypatch) -> None:
