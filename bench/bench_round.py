@@ -1,8 +1,8 @@
 """Time a round of ``flobc run`` with almost no training, and show how long each stage takes.
 
-There are ten trainers, four validators and 1.2 M parameters. All other settings are the defaults of ``flobc run``.
-``--fedavg`` also measures plain FedAvg without encryption, which computes what Flower does. The output is the median
-round with a table of its stages, or JSON with ``--json``.
+There are ten trainers, four validators and 1.2 M parameters. All other settings are the defaults of ``flobc run``,
+so blocks, models and updates are written to disk. ``--fedavg`` also measures plain FedAvg without encryption, which
+computes what Flower does. The output is the median round with a table of its stages, or JSON with ``--json``.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import statistics
+import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import thread
@@ -85,8 +86,9 @@ def measure(
         on_warm()
 
     observer = Rounds(options.warm_up, begin)
-    api.run(build_settings(options, preset), observer=observer, **changes)
-    return observer.seconds[options.warm_up :], (time.process_time() - warm_cpu_s) / options.rounds
+    with tempfile.TemporaryDirectory() as folder:
+        api.run(build_settings(options, preset), directory=folder, observer=observer, **changes)
+        return observer.seconds[options.warm_up :], (time.process_time() - warm_cpu_s) / options.rounds
 
 
 def measure_stages(options: argparse.Namespace) -> Report:

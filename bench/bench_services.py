@@ -35,7 +35,8 @@ PARAMETERS = 1_200_000
 WARM_UP = 30
 SYNC = "bsp"
 AGGREGATOR = "weighted_mean"
-CODINGS = ("int16", "int16-open")
+CODECS = ("auto", "float32", "int16", "sign", "sparse")
+CODINGS = ("auto", "auto-open")
 
 
 @dataclass(frozen=True)
@@ -171,7 +172,7 @@ def main() -> None:
     parser.add_argument(
         "--coding",
         action="append",
-        choices=[codec + payloads for codec in ("float32", "int16", "sign", "sparse") for payloads in ("", "-open")],
+        choices=[codec + payloads for codec in CODECS for payloads in ("", "-open")],
         help=f"codec of the updates, and -open if they are not encrypted; default: {', '.join(CODINGS)}",
     )
     parser.add_argument("--sync", default=SYNC)

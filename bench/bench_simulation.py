@@ -1,8 +1,8 @@
 """Time ``flobc simulate`` with 1,000 virtual trainers and 20 rounds. With ``--json``, print one JSON object.
 
-Every update is trained, encoded, signed, scored by all validators and certified in a block. The program measures this
-with four validators and with one validator, because Flower has one server. ``flower_training.py`` measures the same
-clients in Flower's Ray simulation, which only trains and averages.
+Every update is trained, encoded, signed, scored by all validators certified in a block and written to disk. The
+program measures this with four validators and with one, because Flower has one server. ``flower_training.py`` measures
+the same clients in Flower's Ray simulation, which only trains and averages.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ import argparse
 import json
 import resource
 import statistics
+import tempfile
 import time
+from pathlib import Path
 
 from bench.virtual_trainers import BATCH_SIZE, EPOCHS, PARTITION, ROUNDS, TASK, TRAINERS
 from flobc.chain.round_observers import Observer, RoundReport
@@ -41,8 +43,9 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
     start_s = time.monotonic()
     start_cpu_s = time.process_time()
     observer = Rounds()
-    with reduced_garbage_collection():
-        result = run_simulation(read_simulation("bench", text), observer=observer, workers=workers)
+    with reduced_garbage_collection(), tempfile.TemporaryDirectory() as folder:
+        simulation = read_simulation("bench", text)
+        result = run_simulation(simulation, directory=Path(folder), observer=observer, workers=workers)
     return {
         "simulation_s": time.monotonic() - start_s,
         "round_s": statistics.median(observer.seconds),

@@ -75,8 +75,8 @@ FLOWER_FEDAVG = Source("flower_aggregation", (*flower("fedavg").keys, "fedavg_le
 ROUND = Source("bench_round", ("round_s",))
 FEDAVG_ROUND = Source("bench_round", ("fedavg_round_s",))
 VERIFY = Source("bench_verify", ("verify_s",))
-SERVICES = Source("bench_services", ("int16_round_s",))
-SERVICES_CPU = Source("bench_services", ("int16_round_cpu_s",))
+SERVICES = Source("bench_services", ("auto_round_s",))
+SERVICES_CPU = Source("bench_services", ("auto_round_cpu_s",))
 SIMULATION = Source("flower_simulation", ("round_s",))
 
 
@@ -96,9 +96,6 @@ FIGURES = (
     main_figure("memory, 124 M parameters, 10 trainers", memory("124m_10_gb"), None, "GB"),
     main_figure("round / Flower simulation", ROUND, SIMULATION),
     main_figure("round of plain FedAvg / Flower simulation", FEDAVG_ROUND, SIMULATION),
-    main_figure("round / its lower bound", ROUND, Source("bench_bounds", ("round_s",))),
-    main_figure("services' CPU time / other checkout", SERVICES_CPU, Source("bench_checkouts", ("other_round_cpu_s",))),
-    main_figure("services' CPU time / its lower bound", SERVICES_CPU, Source("bench_bounds", ("round_cpu_s",))),
     main_figure("services' round / Flower deployment", SERVICES, Source("flower_deployment", ("round_s",))),
     main_figure("a Flower app, flobc run / flwr run", *within("flower_run", "flobc_s", "flwr_s")),
     main_figure(
@@ -126,18 +123,17 @@ FIGURES = (
     Figure("extra memory of a rule / input", numerics("extra_memory_ratio"), None, "x", "lower"),
     Figure("verify --full, 1,000 blocks", VERIFY, None, "s", "lower"),
     Figure("round / Flower, 5 ms poll", ROUND, Source("flower_simulation", ("round_fast_poll_s",)), "s", "lower"),
-    Figure("services' round, int16", SERVICES, None, "s", "lower"),
     Figure(
         "services' round, encrypted / open updates",
         SERVICES,
-        Source("bench_services", ("int16-open_round_s",)),
+        Source("bench_services", ("auto-open_round_s",)),
         "s",
         "lower",
     ),
     Figure(
         "services' CPU time, encrypted / open updates",
         SERVICES_CPU,
-        Source("bench_services", ("int16-open_round_cpu_s",)),
+        Source("bench_services", ("auto-open_round_cpu_s",)),
         "s",
         "lower",
     ),

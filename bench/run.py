@@ -39,7 +39,6 @@ QUICK_ARGUMENTS = {
     "bench_simulation": ["--rounds", "3"],
     "flower_training": ["--rounds", "2"],
     "bench_start": ["--repeats", "1"],
-    "bench_checkouts": ["--rounds", "15"],
 }
 
 
@@ -262,7 +261,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     other = [] if against is None else ["--against", str(against)]
     with tempfile.TemporaryDirectory() as chains:  # the passes verify the same chains
-        further = {"bench_verify": [*other, "--keep", str(options.keep or chains)], "bench_checkouts": other}
+        further = {"bench_verify": [*other, "--keep", str(options.keep or chains)]}
         passes = options.passes or (1 if options.quick else PASSES)
         outcome = run_benches(figures, passes, options.quick, further, save)
     print(format_table([build_row_of_passes(figure, outcome.reports) for figure in figures]))

@@ -78,14 +78,13 @@ def test_another_checkout_is_only_compared_if_it_is_given():
     names = {figure.name for figure in run.select_figures(against=True)} - {
         figure.name for figure in run.select_figures()
     }
-    assert names == {"verify --full / other checkout", "services' CPU time / other checkout"}
+    assert names == {"verify --full / other checkout"}
 
 
 def test_the_main_table_measures_the_two_sides_of_a_round_one_after_the_other():
     benches = [*run.list_benches(run.select_figures(against=True, main=True))]
     assert "bench_numerics" not in benches
     assert benches.index("flower_simulation") == benches.index("bench_round") + 1
-    assert benches.index("bench_checkouts") == benches.index("bench_services") + 1
 
 
 def test_services_are_measured_only_with_the_codings_that_are_wanted():
