@@ -152,8 +152,8 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
     except UsageError as error:
         return complain(str(error), error.exit_code if isinstance(error, VersionError) else EXIT_USAGE)
     except VerificationError as error:
-        has_advice = isinstance(error, IncompleteError) or "restore" in str(error)
-        return complain(f"{error}{'' if has_advice else RESTORE}", EXIT_VERIFICATION)
+        is_damage = not isinstance(error, IncompleteError) and "not the expected" not in str(error)
+        return complain(f"{error}{RESTORE if is_damage and 'restore' not in str(error) else ''}", EXIT_VERIFICATION)
     except FlobcError as error:
         return complain(str(error), EXIT_STOPPED)
     except Exception as error:

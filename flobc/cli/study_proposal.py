@@ -213,7 +213,7 @@ def propose(
             console.say(f"{title}: {value}")
     hint = (
         f"Proposed to {', '.join(proposals[0].sites)}. Each steward reviews it with: flobc study approve {terms.name}"
-        f"   Follow it with: flobc study show {terms.name}"
+        f"   Follow it with: flobc study show {terms.name} {location.describe_options()}"
     )
     console.answer(describe_views(views), compute_review_digest(views).hex(), hint=hint)
 

@@ -24,6 +24,8 @@ _GREY = "#5c6570"
 _WIDTH = 516
 """The width of a journal's page, 182 mm."""
 _FONT_SIZE = 8.5
+_CHARACTER = 5.5
+"""The mean width of a figure's characters in a wide font, which a reader's browser may substitute."""
 _TICK = 3
 _ROW = 16
 _AXIS = 36
@@ -31,13 +33,16 @@ _AXIS = 36
 _INDENT = 8
 _COUNTS = (150, 192)
 """Where the forest plot's columns of counts end."""
-_FOREST = (208, 384)
-"""Where its axis begins and ends."""
+_FOREST = 208
+"""Where its axis begins. It ends before the longest estimate."""
 _PANEL = 172
 _PANEL_MARGINS = (46, 20)
 """The room to the left of a calibration plot and above it."""
 _PANEL_SIDE = 116
 _LONGEST_LABEL = 22
+_PLAIN = (0.02, 10_000)
+"""Outside this range, the numbers of an axis would run into its title. They then get a common factor."""
+_SUPERSCRIPTS = str.maketrans("-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹")
 _AXES = {
     "binary": ("Predicted risk", "Observed proportion"),
     "classes": ("Probability of the answer", "Proportion correct"),
@@ -53,9 +58,14 @@ def draw_plots(summary: PerformanceSummary) -> dict[str, bytes]:
     return plots
 
 
-def _shorten(text: str, longest: int = _LONGEST_LABEL) -> str:
+def _shorten(text: str, longest: int, kept_end: int = 0) -> str:
     text = "".join(filter(str.isprintable, text))
-    return text if len(text) <= longest else f"{text[: longest // 2 - 1]}…{text[-longest // 2 :]}"
+    return text if len(text) <= longest else f"{text[: longest - kept_end - 1]}…{text[len(text) - kept_end :]}"
+
+
+def _shorten_name(line: Line) -> str:
+    """Keep both ends, because the names of sites often begin alike."""
+    return _shorten(line.name, _LONGEST_LABEL, _LONGEST_LABEL // 2)
 
 
 def _get_ends(interval: Interval) -> tuple[float, float]:
@@ -84,10 +94,21 @@ class _Scale:
     def middle(self) -> float:
         return sum(self.ends) / 2
 
+    @property
+    def exponent(self) -> int:
+        """The power of ten that the labels leave out."""
+        largest = max(map(abs, self.limits))
+        return 0 if _PLAIN[0] <= largest < _PLAIN[1] else 3 * math.floor(math.log10(largest) / 3)
+
+    def add_factor(self, title: str) -> str:
+        power = str(self.exponent).translate(_SUPERSCRIPTS)
+        return f"{title} (\N{MULTIPLICATION SIGN} 10{power})" if self.exponent else title
+
     def list_ticks(self) -> list[tuple[float, str]]:
         """Return the position and the label of each tick."""
         low, high = self.limits
-        return [(self(tick), f"{tick:g}") for tick in list_ticks(low, high, steps=5) if low <= tick <= high]
+        ticks = [tick for tick in list_ticks(low, high, steps=5) if low <= tick <= high]
+        return [(self(tick), f"{tick / 10**self.exponent:g}") for tick in ticks]
 
 
 class _Drawing:
@@ -114,10 +135,15 @@ class _Drawing:
 
     def add_x_axis(self, scale: _Scale, y: float, title: str) -> None:
         self.connect(scale.ends, (y, y))
-        for x, label in scale.list_ticks():
+        ticks = scale.list_ticks()
+        room = _CHARACTER * max(len(label) for _, label in ticks)
+        labelled = -math.inf
+        for x, label in ticks:
             self.connect((x, x), (y, y + _TICK))
-            self.write(x, y + _TICK + _FONT_SIZE, label, "middle")
-        self.write(scale.middle, y + _AXIS - _FONT_SIZE, title, "middle")
+            if round(x - labelled, 1) >= room:
+                self.write(x, y + _TICK + _FONT_SIZE, label, "middle")
+                labelled = x
+        self.write(scale.middle, y + _AXIS - _FONT_SIZE, scale.add_factor(title), "middle")
 
     def add_y_axis(self, scale: _Scale, x: float, title: str) -> None:
         self.connect((x, x), scale.ends)
@@ -125,7 +151,7 @@ class _Drawing:
             self.connect((x - _TICK, x), (y, y))
             self.write(x - 2 * _TICK, y, label, "end")
         if title:  # the rotation exchanges the two coordinates
-            self.write(-scale.middle, x - _AXIS, title, "middle", transform="rotate(-90)")
+            self.write(-scale.middle, x - _AXIS, scale.add_factor(title), "middle", transform="rotate(-90)")
 
     def encode(self, height: float) -> bytes:
         start = (
@@ -145,12 +171,15 @@ class _Forest:
         self._y = _ROW / 2
         self._largest = max(each.patients for each in summary.measured)
         self._chance = CHANCE.get(summary.main)
-        estimates = [line.estimate(summary.main) for stratum in summary.strata for line in stratum.lines]
-        values = [end for each in estimates if each is not None for end in _get_ends(each)]
-        self._scale = _Scale(_find_limits(values if self._chance is None else [self._chance, *values]), _FOREST)
+        lines = [line for stratum in summary.strata for line in stratum.lines]
+        estimates = [found for line in lines if (found := line.estimate(summary.main))]
+        values = [end for each in estimates for end in _get_ends(each)]
+        limits = _find_limits(values if self._chance is None else [self._chance, *values])
+        longest = max(len(show_interval(each)) for each in estimates)
+        self._scale = _Scale(limits, (_FOREST, _WIDTH - _INDENT - _CHARACTER * longest))
 
     def draw(self) -> bytes:
-        title = _shorten(capitalise(self._summary.get_title(self._summary.main)))
+        title = _shorten(capitalise(self._summary.get_title(self._summary.main)), 2 * _LONGEST_LABEL)
         self._drawing.write(0, self._y, "Site", font_weight="bold")
         self._write_figures(list(count_measured(self._summary, Line("", ()))), f"{title} (95 % CI)", "bold")
         for stratum in self._summary.strata:
@@ -178,7 +207,7 @@ class _Forest:
     def _add_line(self, line: Line, *, is_counted: bool) -> None:
         drawing, y = self._drawing, self._y
         weight = "bold" if line.is_pooled else "normal"
-        drawing.write(_INDENT, y, _shorten(line.name), font_weight=weight)
+        drawing.write(_INDENT, y, _shorten_name(line), font_weight=weight)
         if (found := line.estimate(self._summary.main)) is None:
             drawing.write(_WIDTH - 2, y, _shorten(line.gap, 3 * _LONGEST_LABEL), "end", fill=_GREY, font_style="italic")
             return
@@ -208,7 +237,7 @@ def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> byt
         top = row * _PANEL + _PANEL_MARGINS[1]
         across = _Scale(limits, (left, left + _PANEL_SIDE))
         up = _Scale(limits, (top + _PANEL_SIDE, top))
-        drawing.write(across.middle, top - _FONT_SIZE, _shorten(line.name), "middle", font_weight="bold")
+        drawing.write(across.middle, top - _FONT_SIZE, _shorten_name(line), "middle", font_weight="bold")
         drawing.add_x_axis(across, top + _PANEL_SIDE, x_title)
         drawing.add_y_axis(up, left, "" if column else y_title)
         drawing.add_reference(across.ends, up.ends)

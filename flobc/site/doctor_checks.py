@@ -27,6 +27,10 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
         yield CheckResult("warning", "board", f"records without effect: {counts}.")
     for sentence in compare_with_data(root, overview):
         yield CheckResult("warning", "sizes", sentence)
+    for name, dataset in overview.datasets.items():
+        if dataset.budget is not None and dataset.spent is None:
+            sentence = f"{name} was already used without noise, so with a budget the site declines all its studies."
+            yield CheckResult("warning", "budget", sentence)
     if overview.changes:
         yield CheckResult("warning", "members", "a change waits for approvals.", "flobc federation show")
     yield from _examine_members(overview)

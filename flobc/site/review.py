@@ -399,7 +399,9 @@ def _name_everyone(review: Review) -> str:
 
 def _show_report(review: Review) -> str:
     dataset = review.dataset
-    if dataset is not None and dataset.budget is not None:
+    # A budget can be newer than the report.
+    has_reported = review.overview.name in review.view.reported
+    if dataset is not None and dataset.budget is not None and not (has_reported and dataset.spent is None):
         return "has no figures, because the data set has a privacy budget"
     results = "" if review.view.kind == "description" else ", and how well the model does here"
     hidden = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""

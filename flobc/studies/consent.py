@@ -208,6 +208,8 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"
     if count_affordable(study.proposal.genesis.params.privacy, budget) != study.proposal.rounds:
         return "with this noise and delta, no epsilon limits a trainer to the study's rounds"
+    if dataset.epsilon is not None and compute_spent(state.participations, name, dataset.delta) == inf:
+        return f"{name} has a privacy budget, but was already used without noise"
     total = compute_spent_with(state, study, dataset.delta)
     if dataset.epsilon is not None and total > dataset.epsilon:
         return f"the study would raise the epsilon of {name} to {total:.4g}, but its budget is {dataset.epsilon:g}"

@@ -14,7 +14,7 @@ from flobc.cli.chain_location import read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
-from flobc.cli.shared_options import genesis_option, kafka_option, ledger_option, redis_option, system_option
+from flobc.cli.shared_options import DIR, genesis_option, kafka_option, ledger_option, redis_option
 from flobc.cli.site_location import SiteLocation
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
@@ -29,7 +29,7 @@ EXIT_PROBLEM = 1
 
 
 @command(example="doctor --kafka kafka:9092 --redis redis:6379 --genesis chain")
-@system_option()
+@option("--dir", DIR, "a system of flobc up, or a site (default: a site in the working directory)", "root")
 @kafka_option()
 @redis_option()
 @ledger_option()
@@ -46,11 +46,13 @@ def doctor(
     rounds: int | None,
     console: Console,
 ) -> None:
-    """Find faults of a chain's servers, and say how to fix them.
+    """Find faults of a site or of a chain's servers, and say how to fix them.
 
     --dir and --release check all of a system or of a site. For single servers, add --genesis to check the chain's
     topics and validators too. The exit code is 1 if there is a problem.
     """
+    if not (root or release.name or kafka or redis or ledger) and Path(SECRETS).exists():
+        root = Path.cwd()  # as for the other commands of a site
     findings = []
     results: Iterable[CheckResult]
     if release.name:

@@ -143,8 +143,8 @@ def change(add: tuple[Path, ...], remove: tuple[str, ...], location: SiteLocatio
 def approve(digest: str, location: SiteLocation, console: Console) -> None:
     """Approve the change of members that flobc federation show lists with DIGEST.
 
-    First ask a new member, over a channel that you trust, whether the key shown there is its own. Check each
-    new size too, because it sets the weight of its site in all later studies.
+    First ask a new member, over a channel that you trust, whether the key in its card begins as shown there.
+    Check each new size too, because it sets the weight of its site in all later studies.
     """
     with location.open() as client:
         changes = read_running(client).changes

@@ -45,7 +45,9 @@ SECTIONS = {
         LazyCommand("up", "flobc.cli.commands.up_down:up", "Start Kafka, Redis and every service on this machine"),
         LazyCommand("down", "flobc.cli.commands.up_down:down", "Stop them"),
         LazyCommand(
-            "doctor", "flobc.cli.commands.doctor:doctor", "Find faults of a chain's servers, and say how to fix them"
+            "doctor",
+            "flobc.cli.commands.doctor:doctor",
+            "Find faults of a site or of a chain's servers, and say how to fix them",
         ),
         LazyCommand(
             "ops",

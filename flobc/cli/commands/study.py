@@ -90,7 +90,8 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
         return
     _print_reviews(reviews, is_whole=code)
     if is_waiting:
-        console.say(f"Consent with: flobc study approve {name} --digest {digest[:SHORT_DIGITS]}")
+        options = f"--digest {digest[:SHORT_DIGITS]} {location.describe_options()}"
+        console.say(f"Consent with: flobc study approve {name} {options}")
 
 
 def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:

@@ -492,7 +492,10 @@ class SiteService:
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
         for name, dataset in self._policy.datasets.items():
             if dataset.approve and (study := find_pause(self._state, name)):
-                yield f"{study} did not fit {name}, so it has no standing consent until a steward approves a study."
+                yield (
+                    f"The study {study} did not fit the data set {name}, which now has no standing consent until a "
+                    "steward approves a study."
+                )
         for item in self._state.participations:
             if self._has_other_data(site, item):
                 yield (

@@ -5,6 +5,7 @@ import random
 import re
 import shlex
 import stat
+from contextlib import chdir
 from dataclasses import replace
 from pathlib import Path
 
@@ -51,8 +52,7 @@ def show(flobc, sites, study, options=""):
 
 
 def approve(flobc, sites, study):
-    digest = re.search(r"--digest (\w+)", show(flobc, sites, study))[1]
-    return flobc(f"study approve {study} --digest {digest} --dir south")
+    return flobc(re.search(r"Consent with: flobc (.*)", show(flobc, sites, study))[1])
 
 
 def write_table():
@@ -203,6 +203,8 @@ def test_a_stopped_site_takes_only_a_refusal(flobc, tmp_path):
         sites["south"].service.stop()
         assert "does not run" in flobc(f"study approve relapse --digest {'0' * 32} --dir south", code=2)
         assert "does not run" in flobc("doctor --dir south", code=1)
+        with chdir("south"):
+            assert "does not run" in flobc("doctor", code=1)
         assert "declines first when it starts" in flobc("study decline relapse --reason No --dir south")
         sites["south"].start()
         sites.settle()

@@ -193,6 +193,22 @@ def test_the_plots_show_the_figures_of_the_tables():
     assert np.array(drawn) == pytest.approx(np.array(rows), abs=0.002)
 
 
+@pytest.mark.parametrize(("size", "unit"), [(3e-5, "10⁻⁶"), (3e5, "10³"), (3e7, "10⁶")])
+def test_long_numbers_stay_clear_of_each_other_and_of_the_intervals(size, unit):
+    data = json.loads(draw_figures("binary", 100).model_dump_json())
+    loss = {"model": {"value": size, "error": size / 100, "degrees": 50}}
+    data["performance"] |= {"kind": "other", "own_name": "loss", "metrics": {"own": loss}, "groups": []}
+    (forest,) = read_plots(render_results(gather(parse_figures(json.dumps(data))))[PAGE])
+    *_, estimate = forest.iterfind("{*}text[@text-anchor='end']")
+    *labels, title = forest.iterfind("{*}text[@text-anchor='middle']")
+    digit = 5  # its width in points
+    (interval,) = forest.iterfind("{*}line[@stroke-width]")
+    assert float(interval.get("x2")) < float(estimate.get("x")) - digit * len(estimate.text)
+    assert title.text == f"Loss (\N{MULTIPLICATION SIGN} {unit})"
+    assert all(float(each.text) == pytest.approx(300 if size == 3e5 else 30, rel=0.03) for each in labels)
+    assert min(np.diff([float(each.get("x")) for each in labels])) > digit * max(len(each.text) for each in labels)
+
+
 def test_names_stay_text():
     """RESULTS-2."""
     name = '=1;@x<script>"$^{$&医'

@@ -63,6 +63,16 @@ def finish(site, monkeypatch, study="relapse"):
     (site.root / "studies" / study / "work" / RESULT).touch()
 
 
+def test_a_budget_that_comes_too_late_is_explained(standing):
+    """STUDY-10."""
+    standing.propose()
+    site = standing["south"]
+    site.set_policy(BUDGET)
+    standing.propose("private", noise=NOISE)
+    assert site.get_answer("private") == "declined: patients has a privacy budget, but was already used without noise"
+    assert any("declines all its studies" in message for _, message in list_findings(site))
+
+
 def test_a_study_runs_only_where_it_was_approved(asking):
     """STUDY-8."""
     digest = asking.propose(files=CODE)

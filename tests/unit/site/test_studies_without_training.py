@@ -431,3 +431,11 @@ def test_a_validators_data_is_checked_on_the_validators_device(sites):
     with patch("flobc.frameworks.pytorch.device._chosen", "cpu"):
         south.ask(Approve(south.get_view().digest))
     assert (sites.folder / "devices").read_text().splitlines()[-2:] == ["train cpu", "validation auto"]
+
+
+def test_a_later_budget_does_not_deny_the_figures_that_have_left(sites, capsys):
+    propose(sites)
+    sites["south"].set_policy("epsilon: 8")
+    sites.settle()
+    assert main(["study", "show", "relapse", "--dir", str(sites["south"].root)]) == 0
+    assert re.search(r"report +counts of patients", capsys.readouterr().out)

@@ -90,7 +90,9 @@ def test_the_proof_travels_from_a_ledger_to_an_export_and_a_model(study, ledger,
     say("model", "export", tmp_path / "chain.zip", "--out", tmp_path / "model")
     for location in (ledger, *(tmp_path / name for name in ("chain.zip", "archive", "served", "model"))):
         assert json.loads(say("verify", location, "--federation", ID, "--json"))["study"]["consented"] == [*CONSENTED]
-        assert "not the expected" in say("verify", location, "--federation", "ab" * 32, code=3)
+        refusal = say("verify", location, "--federation", "ab" * 32, code=3)
+        assert "not the expected" in refusal
+        assert "damaged" not in refusal, "the id may be mistyped"
     card = (tmp_path / "model" / "README.md").read_text()
     assert all(f"{name} (trainer and validator)" in card for name in CONSENTED)
     assert all(
