@@ -46,7 +46,7 @@ def doctor(
     rounds: int | None,
     console: Console,
 ) -> None:
-    """Find faults of a site or of a chain's servers, and say how to fix them.
+    """Find faults of a site or a chain, and say how to fix them.
 
     --dir and --release check all of a system or of a site. For single servers, add --genesis to check the chain's
     topics and validators too. The exit code is 1 if there is a problem.

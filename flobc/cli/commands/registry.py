@@ -47,7 +47,7 @@ SECTIONS = {
         LazyCommand(
             "doctor",
             "flobc.cli.commands.doctor:doctor",
-            "Find faults of a site or of a chain's servers, and say how to fix them",
+            "Find faults of a site or a chain, and say how to fix them",
         ),
         LazyCommand(
             "ops",
