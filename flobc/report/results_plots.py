@@ -175,7 +175,7 @@ class _Forest:
         estimates = [found for line in lines if (found := line.estimate(summary.main))]
         values = [end for each in estimates for end in _get_ends(each)]
         limits = _find_limits(values if self._chance is None else [self._chance, *values])
-        longest = max(len(show_interval(each)) for each in estimates)
+        longest = min(max((len(show_interval(each)) for each in estimates), default=0), 2 * _LONGEST_LABEL)
         self._scale = _Scale(limits, (_FOREST, _WIDTH - _INDENT - _CHARACTER * longest))
 
     def draw(self) -> bytes:
