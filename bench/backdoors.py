@@ -1,4 +1,4 @@
-"""What the aggregation rules do against a backdoor, and what they cost honest sites (docs/concepts/threat-model.md).
+"""What the aggregation rules do against a backdoor, and what they cost honest sites (docs/train/backdoors.md).
 
     python -m bench.backdoors attacked|honest [SEED ...]
 
