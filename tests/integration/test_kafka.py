@@ -304,6 +304,7 @@ def test_many_services_may_make_a_topic_at_once(kafka_address: str, name: str) -
         ({"retention.bytes": "5000000"}, r"retention.bytes=5000000, expected -1;"),
         ({"max.message.bytes": "1000"}, r"max.message.bytes=1000, expected at least 1048588;"),
         ({"compression.type": "producer"}, r"compression.type=producer, expected uncompressed;"),
+        ({"compression.type": "uncompressed"}, r"message.timestamp.type=CreateTime, expected LogAppendTime;"),
     ],
 )
 def test_invalid_topic_settings_are_refused(

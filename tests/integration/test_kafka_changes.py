@@ -10,7 +10,6 @@ from collections.abc import Iterator
 import pytest
 from kafka import KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, KafkaAdminClient
-from kafka.errors import InvalidTimestampError
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.errors import DataError, FlobcError, TransientError
@@ -65,17 +64,6 @@ def test_a_writers_clock_does_not_matter(settings: KafkaSettings, name: str, hou
     assert [entry.value for entry in read_entries(topic, 1)] == [b"record"]
     assert abs(time.time() * 1000 - topic._newest_ms) < HOUR_MS
     topic.close(1)
-
-
-def test_a_topic_made_before_goes_by_the_brokers_clock_from_now_on(
-    settings: KafkaSettings, admin: KafkaAdminClient, name: str
-) -> None:
-    configs = {"retention.ms": "-1", "compression.type": "uncompressed"}
-    admin.create_topics({name: {"num_partitions": 1, "replication_factor": 1, "configs": configs}})
-    with pytest.raises(InvalidTimestampError):
-        write_with_wrong_clock(settings, name, 2)
-    ensure_topic(settings, name, 1, None)
-    write_with_wrong_clock(settings, name, 2)
 
 
 def test_a_topic_that_forgets_drops_whole_segments_in_time(

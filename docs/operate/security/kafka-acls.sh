@@ -33,10 +33,9 @@ limit() { # BYTES_PER_S USERS
     done
 }
 
-# Only validators write the log, and they alone make the topics. Trainers have no business in the log. AlterConfigs lets
-# validators have topics of earlier releases go by the broker's clock.
-allow "$LOG" "Read Write Create DescribeConfigs AlterConfigs" "$VALIDATORS"
-allow "$UPDATES" "Read Create DescribeConfigs AlterConfigs" "$VALIDATORS"
+# Only validators write the log and create the topics. No user may change how long a topic keeps its records.
+allow "$LOG" "Read Write Create DescribeConfigs" "$VALIDATORS"
+allow "$UPDATES" "Read Create DescribeConfigs" "$VALIDATORS"
 allow "$UPDATES" "Read Write DescribeConfigs" "$TRAINERS"
 allow "$LOG" "Read DescribeConfigs" "$LEDGERS"
 # These ledgers may delete old records of the log (FLOBC_KEEP_BLOCKS), and so also all others. Name only ledgers of the

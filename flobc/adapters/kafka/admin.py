@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
@@ -34,8 +33,6 @@ _SOCKET_BUFFERS = ("socket.send.buffer.bytes", "socket.receive.buffer.bytes")
 SEGMENT_BYTES = 16 * 1024 * 1024
 """Size of a segment of the log topic. So much more than the kept records may be on the broker's disk."""
 
-logger = logging.getLogger(__name__)
-
 
 @dataclass(frozen=True)
 class _Requirement:
@@ -51,14 +48,6 @@ class _Requirement:
         if actual == "-1":
             return True  # -1 means "no limit"
         return self.wanted != "-1" and int(actual) >= int(self.wanted)
-
-
-_BROKERS_CLOCK = _Requirement("message.timestamp.type", "LogAppendTime")
-"""Record timestamps must come from the broker's clock.
-
-With the writers' timestamps, the broker would reject records of a node whose clock is an hour ahead. If a node's clock
-is behind by more than the retention, the broker would delete its records at once.
-"""
 
 
 def ensure_topic(settings: KafkaSettings, name: str, partitions: int, retention_s: float | None) -> None:
@@ -85,8 +74,7 @@ def ensure_topic(settings: KafkaSettings, name: str, partitions: int, retention_
             with contextlib.suppress(TopicAlreadyExistsError), _waiting_for_the_maker(settings, name):
                 _create(admin, settings, name, partitions, configs)
         admin.wait_for_topics([name], timeout_ms=to_ms(settings.request_timeout_s))
-        _set_clock(admin, settings, name)
-        _check(admin, settings, name, partitions, [each for each in requirements if each != _BROKERS_CLOCK])
+        _check(admin, settings, name, partitions, requirements)
 
 
 def _create(
@@ -226,7 +214,9 @@ def _build_requirements(retention_s: float | None) -> list[_Requirement]:
         # With this setting Kafka itself decompresses records. Otherwise a small malicious batch could fill every
         # reader's memory, and a compression that our library does not support would stop all readers permanently.
         _Requirement("compression.type", "uncompressed"),
-        _BROKERS_CLOCK,
+        # With the writers' timestamps, the broker would reject records of a node whose clock is an hour ahead. If a
+        # node's clock is behind by more than the retention, the broker would delete its records at once.
+        _Requirement("message.timestamp.type", "LogAppendTime"),
     ]
 
 
@@ -292,14 +282,3 @@ def _check_requirements(
                 f"kafka-configs.sh --bootstrap-server {settings.address} --alter --entity-type topics "
                 f"--entity-name {name} --add-config {requirement.name}={requirement.wanted}"
             )
-
-
-def _set_clock(admin: KafkaAdminClient, settings: KafkaSettings, name: str) -> None:
-    """Make an existing topic use the broker's clock for timestamps. Log a warning if this user may not change it."""
-    try:
-        _check_requirements(admin, settings, name, [_BROKERS_CLOCK])
-    except UsageError as error:
-        wanted = {_BROKERS_CLOCK.name: _BROKERS_CLOCK.wanted}
-        answer = admin.alter_configs([ConfigResource("topic", name, wanted)])["topic"][name]
-        if answer != "OK":
-            logger.warning("Kafka will reject records of nodes whose clock is an hour ahead. %s", error)
