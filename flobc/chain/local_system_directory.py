@@ -15,7 +15,7 @@ from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.chain.run_directory import read_release
-from flobc.errors import DataError, RemoteProtocolError
+from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.encoding import decode, encode
@@ -160,6 +160,16 @@ def find_sealed_height(root: Path, chain: bytes) -> int:
     paths = root.glob("nodes/validator-*/seals/*.seal")
     seals = (FileSeals(path.parent).load(bytes.fromhex(path.stem)) for path in paths)
     return max((seal.height for seal in seals if seal is not None and seal.chain == chain), default=0)
+
+
+def require_more_blocks(root: Path, chain: bytes) -> None:
+    """Check that the system's training has not ended, because only a block changes a chain. **Raises** UsageError."""
+    height = find_sealed_height(root, chain)
+    if 0 < load_plan(root).rounds <= height:
+        raise UsageError(
+            f"Training has ended at block {height}, so no block could change the chain; continue it first with more "
+            f"rounds: flobc up --dir {root} --rounds N"
+        )
 
 
 def get_server(root: Path, name: str) -> DetachedProcess:

@@ -15,7 +15,15 @@ import psutil
 from flobc.adapters.filesystem.key_files import ensure_unused_key
 from flobc.adapters.grpc import is_serving
 from flobc.adapters.prometheus.scraping import read_metric
-from flobc.chain.local_system_directory import SystemPlan, get_process, get_server, list_processes, load_plan, save_plan
+from flobc.chain.local_system_directory import (
+    SystemPlan,
+    get_process,
+    get_server,
+    list_processes,
+    load_plan,
+    require_more_blocks,
+    save_plan,
+)
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.errors import FlobcError, TransientError, UsageError
@@ -24,7 +32,7 @@ from flobc.ops.local.reconfiguration import set_validators
 from flobc.ops.local.system import INVITATION, Say, save_names, start_node
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
-from flobc.protocol.genesis import MAX_VALIDATORS
+from flobc.protocol.genesis import MAX_VALIDATORS, get_chain_id
 from flobc.runtime.run_file import find_run_file
 from flobc.text.formatting import show_count
 
@@ -60,6 +68,8 @@ class LocalScaler:
             self._validate_trainers(load_plan(self._root), replicas)
         elif not 1 <= replicas <= MAX_VALIDATORS:
             raise UsageError(f"A chain cannot have {replicas} validators; give 1 to {MAX_VALIDATORS}.")
+        elif replicas != len(load_plan(self._root).validators):
+            require_more_blocks(self._root, get_chain_id(self._genesis))
 
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
         """Start or stop processes. **Raises** UsageError, and for validators like ``set_validators``."""

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from flobc.chain.block_checks import read_newest_state
+from flobc.chain.local_system_directory import require_more_blocks
 from flobc.chain.reconfiguration import (
     Changes,
     build_plan,
@@ -148,6 +149,8 @@ def approve(
         print_plan(console, state, plan, {})
         raise UsageError("Nothing is approved yet; check the plan, then add --yes.")
     require_rules(plan.configuration.params)  # a validator without their code would stop when the plan takes effect
+    if wait and chain.root is not None:
+        require_more_blocks(chain.root, state.chain)
     with chain.open_log() as log:
         send_approvals(log, state, plan, validators)
     if not wait:

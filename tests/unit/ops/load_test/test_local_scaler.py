@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.filesystem.stores import FileSeals
 from flobc.chain.local_system_directory import SystemPlan, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, save_genesis_and_settings
 from flobc.cli.main import main
@@ -14,6 +15,8 @@ from flobc.errors import DataError, UsageError
 from flobc.ops.load_test.local_scaler import LocalScaler
 from flobc.ops.local.system import INVITATION
 from flobc.preparation.genesis_builder import prepare_chain
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.messages import Seal, sign
 from flobc.protocol.params import AdmissionParams
 from flobc.tasks import get_task
 from tests.support.dialogue import OPERATOR, identities
@@ -53,6 +56,22 @@ def test_invalid_numbers_say_what_to_do(role: str, replicas: int, words: str, tm
     with pytest.raises(UsageError, match=words):
         scaler.set_replicas(role, replicas)  # type: ignore[arg-type]
     assert load_plan(tmp_path / "system") == PLAN
+
+
+def test_invalid_change_of_validators_after_the_training_has_ended(tmp_path: Path) -> None:
+    """No block would carry it out, so the command would start a validator and then wait until its timeout."""
+    root = tmp_path / "system"
+    scaler = make_system(root, rounds=6)
+    (validator,) = identities("validator", 1)
+    seals = FileSeals(root / "nodes" / "validator-0" / "seals")
+    chain = get_chain_id(load_genesis(root))
+    seals.save(sign(Seal(chain, validator.public_key, 5, bytes(32)), validator))
+    scaler.validate_replicas("validator", VALIDATORS + 1)
+    seals.save(sign(Seal(chain, validator.public_key, 6, bytes(32)), validator))
+    scaler.validate_replicas("validator", VALIDATORS)
+    with pytest.raises(UsageError, match=r"Training has ended at block 6.*flobc up --dir .* --rounds N"):
+        scaler.set_replicas("validator", VALIDATORS + 1)
+    assert len(load_plan(root).validators) == VALIDATORS
 
 
 def test_an_open_chain_takes_more_up_to_its_most(tmp_path: Path) -> None:
