@@ -95,7 +95,7 @@ profiles:
       - op: add
         path: /deploy/helm/releases/0/setValueTemplates/image.references.validator
         value: "{{.IMAGE_FULLY_QUALIFIED_flobc_task}}"
-  # Somebody else sets how many there are: make load
+  # For make load, which sets the number of trainers itself.
   - name: loadtest
     patches:
       - {op: add, path: /deploy/helm/releases/0/valuesFiles, value: [k8s/values-kind.yaml]}

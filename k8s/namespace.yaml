@@ -1,4 +1,4 @@
-# Where a federation lives: pods that are not restricted are not let in.
+# The namespace of a release. It admits only pods that meet the Pod Security Standard "restricted".
 apiVersion: v1
 kind: Namespace
 metadata:

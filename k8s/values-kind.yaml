@@ -1,4 +1,4 @@
-# A whole federation in a kind cluster of 4 CPU and 8 GiB; images are loaded into its nodes, not pulled.
+# A whole system in a kind cluster of 4 CPU and 8 GiB; images are loaded into its nodes, not pulled.
 image: {pullPolicy: Never}
 ratio: "4:4"
 trainers:
