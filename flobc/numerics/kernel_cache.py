@@ -68,16 +68,19 @@ def _check_at_exit(folder: Path) -> None:
 
 
 def _check_files(folder: Path) -> None:
-    """Empty the cache if a file differs from its checksum, and record the checksums of new files."""
-    actual = _compute_checksums(folder)
+    """Remove each kernel with a file that differs from its checksum, and record the checksums of new files.
+
+    The other kernels stay, because a file also differs if two processes have compiled its kernel at the same time.
+    """
     try:
         recorded = json.loads((folder / _CHECKSUMS).read_bytes())
     except (FileNotFoundError, ValueError):
         recorded = None
-    if not isinstance(recorded, dict) or _has_changed(recorded, actual):
-        for name in actual:
-            (folder / name).unlink(missing_ok=True)
-        actual = {}
+    actual = _compute_checksums(folder)  # after the list, so that no file is older than its entry
+    changed = _find_changed(recorded, actual) if isinstance(recorded, dict) else set(map(_get_kernel, actual))
+    for name in [name for name in actual if _get_kernel(name) in changed]:
+        (folder / name).unlink(missing_ok=True)
+        del actual[name]
     # Other processes may read the list meanwhile, so it is replaced in one step.
     with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:
         json.dump(actual, file)
@@ -88,13 +91,20 @@ def _compute_checksums(folder: Path) -> dict[str, str]:
     checksums = {}
     for path in folder.glob("*/*"):
         if path.suffix in (_CODE_SUFFIX, _INDEX_SUFFIX):
-            with suppress(FileNotFoundError):  # another process empties the cache
+            with suppress(FileNotFoundError):  # another process removes the kernel
                 checksums[str(path.relative_to(folder))] = hashlib.sha256(path.read_bytes()).hexdigest()
     return checksums
 
 
-def _has_changed(recorded: dict[str, str], actual: dict[str, str]) -> bool:
-    # A kernel has one index, NAME.nbi, which numba rewrites whenever it adds a file NAME.NUMBER.nbc.
+def _find_changed(recorded: dict[str, str], actual: dict[str, str]) -> set[str]:
+    """Return the kernels with a file that differs from its checksum."""
+    # numba rewrites a kernel's index whenever it adds a file of code.
     added = [name for name in actual if name not in recorded and name.endswith(_CODE_SUFFIX)]
-    rewritten = {name.rsplit(".", 2)[0] + _INDEX_SUFFIX for name in added}
-    return any(checksum != recorded.get(name, checksum) for name, checksum in actual.items() if name not in rewritten)
+    rewritten = {_get_kernel(name) + _INDEX_SUFFIX for name in added}
+    differing = {name for name, checksum in actual.items() if checksum != recorded.get(name, checksum)}
+    return set(map(_get_kernel, differing - rewritten))
+
+
+def _get_kernel(name: str) -> str:
+    """Return KERNEL for the name of an index, KERNEL.nbi, or of a file of code, KERNEL.NUMBER.nbc."""
+    return name.rsplit(".", 2 if name.endswith(_CODE_SUFFIX) else 1)[0]

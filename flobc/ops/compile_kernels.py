@@ -37,7 +37,7 @@ def main() -> None:
         raise SystemExit(1)
     with (folder / "complete").open("a+") as marker:
         fcntl.flock(marker, fcntl.LOCK_EX)
-        # The cache is emptied if it is damaged, and numba keeps the kernels of each installation apart.
+        # Damaged kernels are removed, and numba keeps the kernels of each installation apart.
         marker.seek(0)
         if _describe(folder) not in marker.read().splitlines():
             compile_kernels()

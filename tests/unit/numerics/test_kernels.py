@@ -48,6 +48,15 @@ def test_a_changed_constant_in_the_cache_is_not_used(tmp_path: Path) -> None:
     assert run_kernel(tmp_path).stdout.split() == LOADED
 
 
+def test_a_kernel_that_two_processes_have_written_costs_no_other_kernel(tmp_path: Path) -> None:
+    other = "@kernel\ndef other():\n    return 1\nother()\nprint(len(other.load().stats.cache_hits))"
+    (tmp_path / "program.py").write_text(PROGRAM + other)
+    assert run_kernel(tmp_path).stdout.split() == [*COMPILED, "0"]
+    (code,) = tmp_path.rglob("*other*.nbc")
+    code.write_bytes(code.read_bytes() + b"the slower process")
+    assert run_kernel(tmp_path).stdout.split() == [*LOADED, "0"]
+
+
 @pytest.mark.parametrize("pattern", ["*.nbi", "checksums.json"])
 def test_a_truncated_file_is_replaced(tmp_path: Path, pattern: str) -> None:
     run_kernel(tmp_path)
