@@ -21,6 +21,7 @@ import zipfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pydantic import BaseModel, SecretStr, ValidationError
 
@@ -33,7 +34,6 @@ from flobc.data.party_files import new_directory
 from flobc.errors import DataError, FlobcError, describe_origin
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
-from flobc.runtime.credentials import KafkaAccess
 from flobc.site.delivered_files import verify_result
 from flobc.site.directory import SiteSecrets
 from flobc.site.job_folder import MAX_FIGURES_BYTES
@@ -42,6 +42,9 @@ from flobc.studies.consent import compute_trainer_budget, derive_node_seed
 from flobc.studies.documents import encode_document
 from flobc.studies.federation import FederationFile
 from flobc.studies.proof import StartedStudy, build_proof
+
+if TYPE_CHECKING:  # it imports Kafka's and gRPC's libraries, which the commands of a site do not need
+    from flobc.runtime.credentials import KafkaAccess
 
 PLAN = "plan.json"
 PROGRESS = "progress.json"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from os.path import normpath
 from pathlib import PurePath
 from typing import Annotated, Literal, Self
@@ -161,6 +162,7 @@ def _overlap(first: str, second: str) -> bool:
     return longer.is_relative_to(shorter)
 
 
+@functools.lru_cache  # a site reads its policy five times a second
 def parse_policy(name: str, content: str) -> SitePolicy:
     """Return the policy in the YAML text of the file ``name``. **Raises** UsageError that names the line."""
     return read_model(SitePolicy, *parse_document(name, content, "site's policy", "`flobc docs sites`"))

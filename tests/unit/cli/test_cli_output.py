@@ -52,6 +52,14 @@ def test_a_command_loads_only_what_it_needs(command: str, needed: set[str], tmp_
 
 
 @pytest.mark.slow
+def test_the_commands_of_a_site_load_no_client_of_a_server() -> None:
+    """They only exchange files with the site."""
+    code = "import sys, flobc.cli.commands.site, flobc.cli.commands.study; print({'grpc', 'kafka'} & set(sys.modules))"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout == "set()\n"
+
+
+@pytest.mark.slow
 def test_the_help_of_no_command_loads_torch() -> None:
     """Loading it takes seconds, and the ledger's image does not have it."""
     code = "import sys, tests.support.command_line as line; list(line.list_commands()); print('torch' in sys.modules)"
