@@ -45,10 +45,12 @@ OPTIONS = (
     "--validators",
     "4",
     "--round-timeout",
-    "2s",
+    "5s",
     "--no-encryption",
 )
 PRIVATE = ("--dp-noise-multiplier", "0.1")  # one panel shows the epsilon that trainers have spent
+INTERVAL_MS = 2_500
+"""Alerts take their time, and meanwhile the chain must move. This pace still gives every rate a dozen blocks."""
 VICTIM = "trainer-2"
 ROUNDS = 3
 ROLES = ("trainer", "validator", "ledger", "explorer")
@@ -63,6 +65,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
     find_program("prometheus")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")
+        patch.setenv("FLOBC_MIN_INTERVAL_MS", str(INTERVAL_MS))
         with whole_system(tmp_path_factory.mktemp("boards") / "chain", (*OPTIONS, *PRIVATE), explorer=True) as running:
             yield running
 

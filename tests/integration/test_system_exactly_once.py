@@ -6,6 +6,7 @@ import itertools
 import random
 import time
 from collections import Counter
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,8 @@ LEDGERS = 2
 LONGEST_DEATH_S = 2.0
 BLOCKS_BETWEEN_KILLS = 2
 LONG_S = 300.0
+MANY_UPDATES = 1_000
+"""For so many, the chain never rests. Otherwise it rests a few rounds after a kill, until the victims are back."""
 OPTIONS = (
     *("--task", "tests.support.paced_task:quick", "--validators", "4", "--round-timeout", "2s", "--sync", "bap"),
     *("--majority-ratio", "60%", "--max-staleness", "6", "--max-updates-per-round", "1"),
@@ -36,7 +39,10 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
     seed: int, trainers: int, updates: int, deaths: int, max_at_once: int, tmp_path: Path
 ) -> None:
     """ROUND-2, ROUND-3, ROUND-9, ROUND-12, SYNC-11: what "vanished" means is written at ``DeliveryStatus``."""
-    with whole_system(tmp_path / "chain", (*OPTIONS, "--trainers", str(trainers)), LEDGERS) as system, system.moving():
+    with (
+        whole_system(tmp_path / "chain", (*OPTIONS, "--trainers", str(trainers)), LEDGERS) as system,
+        system.moving() if updates >= MANY_UPDATES else nullcontext(),
+    ):
         kills = kill_until(system, updates, deaths, max_at_once, random.Random(seed))
         system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
         with system.paused(*system.list_names("trainer")):
@@ -66,8 +72,8 @@ def kill_until(system: WholeSystem, updates: int, deaths: int, max_at_once: int,
     kills: Counter[str] = Counter()
     trainers = system.list_names("trainer")
     others = itertools.cycle([system.list_names(role) for role in ("validator", "ledger", "validator")])
-    system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
     while count_acknowledged(system) < updates or kills.total() < deaths:
+        system.begin_rounds()
         for name in [*rng.sample(trainers, rng.randint(0, max_at_once)), rng.choice(next(others))]:
             system.kill(name)
             kills[name.partition("-")[0]] += 1
