@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,17 +32,6 @@ def list_commands(name: str) -> list[str]:
     return [line for block in blocks for line in block.replace("\\\n", "").splitlines()]
 
 
-def follow(commands: list[str], folder: Path) -> list[Outcome]:
-    """Execute commands in an empty folder. **Raises** RuntimeError if one fails."""
-    outcomes = []
-    for command in commands:
-        if command.startswith("cd "):
-            folder /= command.removeprefix("cd ")
-        else:
-            outcomes.append(execute(command, folder))
-    return outcomes
-
-
 def execute(command: str, folder: Path) -> Outcome:
     """Execute a command of the shell, with this Python's programs and this checkout. **Raises** RuntimeError."""
     first = {"PATH": Path(sys.executable).parent, "PYTHONPATH": ROOT}
@@ -55,6 +45,17 @@ def execute(command: str, folder: Path) -> Outcome:
     if process.returncode:
         raise RuntimeError(f"{command} ended with exit code {process.returncode}:\n{output}")
     return Outcome(command, folder, output, usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
+
+
+def follow(commands: list[str], folder: Path, execute: Callable[[str, Path], Outcome] = execute) -> list[Outcome]:
+    """Execute commands in an empty folder. **Raises** RuntimeError if one fails."""
+    outcomes = []
+    for command in commands:
+        if command.startswith("cd "):
+            folder /= command.removeprefix("cd ")
+        else:
+            outcomes.append(execute(command, folder))
+    return outcomes
 
 
 def find_outcome(outcomes: list[Outcome], beginning: str) -> Outcome:

@@ -17,7 +17,7 @@ from flobc.errors import DataError, UsageError
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import verify_model
 from flobc.tasks.predict import predict
-from tests.support.pretrained import write_bert, write_stripes, write_topics
+from tests.support.pretrained import SMALLER, write_bert, write_smaller, write_stripes, write_topics
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -75,10 +75,12 @@ def test_texts_become_a_pipeline_in_two_commands(transformers, capfd):
     assert {stat.S_IMODE(file.stat().st_mode) for file in folder.iterdir()} == {Path("new.csv").stat().st_mode & 0o777}
 
 
-def test_images_are_learnt_on_a_backbone_of_timm(transformers):
+@pytest.mark.parametrize("size", ["&size=64", pytest.param("", marks=pytest.mark.soak)], ids=["small", "own size"])
+def test_images_are_learnt_on_a_backbone_of_timm(transformers, size):
     images = write_stripes(Path("images"), count=10)
     task = "data:images?model=timm/resnet18.a1_in1k"
-    result = run(task=task, trainers=1, validators=1, workers=1, rounds=2, steps=8, batch_size=6)
+    assert get_task(task).load(DataSource()).test.features["pixel_values"].shape[2:] == (224, 224)
+    result = run(task=task + size, trainers=1, validators=1, workers=1, rounds=2, steps=8, batch_size=6)
     assert result.test_accuracy > 0.8
     export_folder(result.open_chain(), Path("out"), task=result.prepared.task)
     assert not verify_model(Path("out")).tensors.absent
@@ -88,11 +90,13 @@ def test_images_are_learnt_on_a_backbone_of_timm(transformers):
     assert answer["score"] == pytest.approx(predictions.probabilities["down"][0], abs=1e-4)
 
 
-@pytest.mark.parametrize("name", ["distilbert/distilgpt2", "facebook/dinov2-small", "microsoft/resnet-50"])
-def test_the_export_of_other_architectures_has_the_outputs_of_the_chain(transformers, name):
+@pytest.mark.parametrize("is_small", [True, pytest.param(False, marks=pytest.mark.soak)], ids=["small", "whole"])
+@pytest.mark.parametrize("name", SMALLER)
+def test_the_export_of_other_architectures_has_the_outputs_of_the_chain(transformers, tmp_path, name, is_small):
     is_text = "gpt" in name
+    model = write_smaller(name, tmp_path / "small") if is_small else name
     data = f"{write_topics(Path('topics.csv'))}?label=topic&" if is_text else f"{write_stripes(Path('images'), 2)}?"
-    result = run(task=f"data:{data}model={name}", trainers=1, validators=1, rounds=1, steps=1, preset="fedavg")
+    result = run(task=f"data:{data}model={model}", trainers=1, validators=1, rounds=1, steps=1, preset="fedavg")
     assert result.history[0]["accepted"] == 1
     export_folder(result.open_chain(), Path("out"), task=result.prepared.task)
     assert not verify_model(Path("out")).tensors.absent

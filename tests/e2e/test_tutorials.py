@@ -5,11 +5,13 @@ import csv
 import faulthandler
 import json
 import re
+import shlex
 
 import numpy as np
 import pytest
 
-from bench.tutorials.pages import find_outcome, follow, list_commands, read_metric
+from bench.tutorials.pages import Outcome, execute, find_outcome, follow, list_commands, read_metric
+from flobc.cli.main import main
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -19,6 +21,22 @@ def shorten(name, rounds, steps):
     return [
         re.sub(r"--rounds \d+ --steps \d+", f"--rounds {rounds} --steps {steps}", each) for each in list_commands(name)
     ]
+
+
+@pytest.fixture
+def execute_cheaply(request, monkeypatch, capfd):
+    """Each new process would import transformers for ten seconds, so only a test's long form starts ``flobc``."""
+
+    def execute_here(command, folder):
+        if not command.startswith("flobc "):
+            return execute(command, folder)
+        monkeypatch.chdir(folder)
+        code = main(shlex.split(command)[1:])
+        output = "".join(capfd.readouterr())
+        assert code == 0, output
+        return Outcome(command, folder, output, cpu_s=0, peak_mib=0)
+
+    return execute if request.node.get_closest_marker("soak") else execute_here
 
 
 def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path):
@@ -56,8 +74,8 @@ def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
 @pytest.mark.parametrize(
     ("rounds", "steps", "accuracy"), [(1, 20, 0.7), pytest.param(3, 60, 0.85, marks=pytest.mark.soak)]
 )
-def test_a_table_of_texts_becomes_a_pipeline(tmp_path, rounds, steps, accuracy):
-    outcomes = follow(shorten("texts", rounds, steps), tmp_path)
+def test_a_table_of_texts_becomes_a_pipeline(tmp_path, execute_cheaply, rounds, steps, accuracy):
+    outcomes = follow(shorten("texts", rounds, steps), tmp_path, execute_cheaply)
     assert read_metric(find_outcome(outcomes, "flobc run"), "accuracy") > accuracy  # 0.25 by chance
     answers = ast.literal_eval(outcomes[-1].output.splitlines()[-1])
     assert [answer["label"] for answer in answers] == ["games", "science"]
@@ -66,9 +84,9 @@ def test_a_table_of_texts_becomes_a_pipeline(tmp_path, rounds, steps, accuracy):
 @pytest.mark.parametrize(
     ("rounds", "steps", "accuracy", "right"), [(1, 15, 0.45, 4), pytest.param(3, 60, 0.82, 6, marks=pytest.mark.soak)]
 )
-def test_a_folder_of_images_becomes_a_classifier(tmp_path, rounds, steps, accuracy, right):
+def test_a_folder_of_images_becomes_a_classifier(tmp_path, execute_cheaply, rounds, steps, accuracy, right):
     faulthandler.cancel_dump_traceback_later()  # after five minutes, pytest would report the training as a hang
-    outcomes = follow(shorten("images", rounds, steps), tmp_path)
+    outcomes = follow(shorten("images", rounds, steps), tmp_path, execute_cheaply)
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "accuracy") > accuracy  # 0.1 by chance
     rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))

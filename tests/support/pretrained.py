@@ -15,6 +15,12 @@ TOPICS = {
 }
 WORDS = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", "and", *" ".join(TOPICS.values()).split()]
 SMALL = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 16}
+SMALLER = {
+    "distilbert/distilgpt2": {"n_embd": 16, "n_layer": 1, "n_head": 2},
+    "facebook/dinov2-small": {"hidden_size": 16, "num_attention_heads": 2},
+    "microsoft/resnet-50": {"embedding_size": 8, "hidden_sizes": [16] * 4, "depths": [1] * 4},
+}
+"""Models of the hub, and what makes each of them small."""
 
 
 def write_bert(folder: Path) -> Path:
@@ -25,6 +31,17 @@ def write_bert(folder: Path) -> Path:
         config = transformers.BertConfig(vocab_size=len(WORDS), max_position_embeddings=12, **SMALL)
         transformers.BertForMaskedLM(config).save_pretrained(folder)
     transformers.BertTokenizer(vocab={word: index for index, word in enumerate(WORDS)}).save_pretrained(folder)
+    return folder
+
+
+def write_smaller(name: str, folder: Path) -> Path:
+    """Write a model of ``SMALLER`` with random weights, and with its own head, tokenizer or image processor."""
+    import transformers  # noqa: PLC0415 - takes seconds
+
+    config = transformers.AutoConfig.from_pretrained(name, **SMALLER[name])
+    with own_randomness(0):
+        getattr(transformers, config.architectures[0])(config).save_pretrained(folder)
+    transformers.AutoProcessor.from_pretrained(name).save_pretrained(folder)
     return folder
 
 
