@@ -130,6 +130,11 @@ class TopicReader:
             except FlobcError as error:
                 self._scheduler.post(partial(self._on_failure, error))
                 return
+            except Exception:
+                if not self._stopping.is_set():
+                    raise
+                logger.debug("the topic was closed during a read that outlasted the stop", exc_info=True)
+                return
             if entries:
                 self._room.acquire()
                 self._scheduler.post(partial(self._give, current, entries))
