@@ -72,7 +72,7 @@ class Line:
     """One line of a panel. ``intervals`` has the ends of each point's confidence interval, or None.
 
     With ``bars``, each point has its own error bar. Otherwise the intervals form a band along the line. Without
-    ``is_joined``, only the points are drawn.
+    ``is_joined``, only the points and their bars are drawn.
     """
 
     name: str
@@ -170,16 +170,16 @@ def _draw_line(axes: Axes, line: Line, index: int) -> None:
     colour = f"C{index % 10}"
     dash = _DASHES[index // 10 % len(_DASHES)]
     marker = _MARKERS[index % len(_MARKERS)]
-    if not line.is_joined:
-        axes.plot(line.xs, line.ys, marker, markersize=5, color=colour, label=line.name)
-        return
     ends = [end or (y, y) for end, y in zip(line.intervals or [None] * len(line.xs), line.ys, strict=True)]
     if line.bars:
-        style = f"{marker}{dash}"
+        style = f"{marker}{dash}" if line.is_joined else marker
         # rounding must not make a length negative
         lengths = [[max(0.0, y - low) for (low, _), y in zip(ends, line.ys, strict=True)]]
         lengths += [[max(0.0, high - y) for (_, high), y in zip(ends, line.ys, strict=True)]]
         axes.errorbar(line.xs, line.ys, lengths, fmt=style, capsize=4, color=colour, label=line.name, markersize=5)
+        return
+    if not line.is_joined:
+        axes.plot(line.xs, line.ys, marker, markersize=5, color=colour, label=line.name)
         return
     few = marker if len(line.xs) <= _FEW else ""
     axes.plot(line.xs, line.ys, dash, marker=few, markersize=3, color=colour, label=line.name)

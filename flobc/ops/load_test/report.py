@@ -89,7 +89,8 @@ class Fit:
 class LoadResults:
     """All results in the order of the plan.
 
-    ``fit`` is the curve through the unmarked points, or None if there are too few. ``conclusion`` says what to do.
+    ``fit`` is the curve through the unmarked points of the series (``select_series``), or None if there are too few.
+    ``conclusion`` says what to do.
     """
 
     points: tuple[StepResult, ...]
@@ -104,7 +105,8 @@ class LoadResults:
     @property
     def saturated(self) -> StepResult | None:
         """The result with the fewest trainers that saturate the system."""
-        reached = [point for point in self.points if self.fit is not None and point.step.trainers >= self.fit.knee]
+        knee = math.inf if self.fit is None else self.fit.knee
+        reached = [point for point in select_series(self.points) if point.step.trainers >= knee]
         return min(reached, key=lambda point: point.step.trainers, default=None)
 
     @property
@@ -122,8 +124,20 @@ def compute_figures(plan: LoadPlan, measurements: Sequence[Measurement]) -> Load
     minimum = min(measured, key=lambda step: step.trainers)
     alone = statistics.fmean(each.updates_per_s for each in by_step[minimum]) / minimum.trainers
     points = tuple(_build_point(plan, step, by_step[step], alone) for step in measured)
-    fit = fit_curve([point for point in points if not point.marked])
+    fit = fit_curve([point for point in select_series(points) if not point.marked])
     return LoadResults(points, fit, describe_conclusion(measurements, plan.max_machine_share))
+
+
+def select_series(points: Sequence[StepResult]) -> list[StepResult]:
+    """Return the points that one curve describes, by their number of trainers.
+
+    These are the points with the most common number of validators, because another number changes what each trainer
+    costs. If they are too few for a curve, as in a plan of ratios, all points are returned.
+    """
+    ordered = sorted(points, key=lambda point: (point.step.trainers, point.step.validators))
+    usual = max(statistics.multimode(point.step.validators for point in points), default=0)
+    alike = [point for point in ordered if point.step.validators == usual]
+    return alike if len(alike) >= MIN_FIT else ordered
 
 
 def fit_curve(points: Sequence[StepResult]) -> Fit | None:
@@ -178,7 +192,8 @@ def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement],
 
 def draw(figures: LoadResults, output: Path) -> None:
     """Draw throughput with its confidence intervals, and percentiles of round times, as PNG and SVG files."""
-    points = sorted(figures.points, key=lambda point: (point.step.trainers, point.step.validators))
+    series = select_series(figures.points)
+    points = [*series, *(point for point in figures.points if point not in series)]
     indices = range(len(points))
     names = tuple(point.step.name for point in points)
     rates = []
@@ -187,12 +202,13 @@ def draw(figures: LoadResults, output: Path) -> None:
         if drawn:
             xs, estimates = zip(*drawn, strict=True)
             intervals = list(map(get_interval, estimates))
-            rates.append(Line(name, xs, [each.mean for each in estimates], intervals, bars=True))
+            rates.append(Line(name, xs, [each.mean for each in estimates], intervals, bars=True, is_joined=False))
     fit = figures.fit
     if fit is not None:
-        rates.append(Line("fitted curve", indices, [fit.compute(point.step.trainers) for point in points]))
-        if math.isfinite(fit.ceiling):
-            rates.append(Line("its maximum", indices, [fit.ceiling] * len(points)))
+        places = range(len(series))
+        rates.append(Line("fitted curve", places, [fit.compute(point.step.trainers) for point in series]))
+        if figures.saturated is not None:  # otherwise it is mostly noise, and dwarfs the measurements
+            rates.append(Line("its maximum", places, [fit.ceiling] * len(series)))
     rounds = [
         Line(name, indices, [getattr(point, f"round_{name}_s") for point in points]) for name in ("p50", "p95", "p99")
     ]
@@ -285,7 +301,7 @@ def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
             f" At {len(marked)} of {len(figures.points)} points, a machine used more than {plan.max_machine_share:.0%} "
             "of its processors. These points are marked and excluded from the curve, because the machine limited them."
         )
-    passes = [point.passes for point in figures.points if not point.marked]
+    passes = [point.passes for point in select_series(figures.points) if not point.marked]
     if not is_equal_work(passes):
         return (
             f"{words} The steps are not comparable, because their rounds had {min(passes):.2g} to {max(passes):.2g} "
@@ -299,7 +315,7 @@ def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
         return f"{words} No ratio of this plan saturates the system."
     bend = (
         f"Beyond {fit.knee:.1f} trainers, each further trainer adds less than half as much throughput as the first "
-        f"one. Throughput cannot exceed {fit.ceiling:.3g} updates/s"
+        f"one. The curve's maximum is {fit.ceiling:.3g} updates/s"
     )
     if all(point.step.trainers >= fit.knee for point in figures.points):
         return f"{words} {bend}. Every ratio of this plan has more trainers than that; try fewer."
@@ -419,9 +435,10 @@ def _build_fit(figures: LoadResults) -> list[str]:
     fit = figures.fit
     if fit is None:
         return []
+    names = ", ".join(point.step.name for point in select_series(figures.points) if not point.marked)
     return [
         f"The curve: a round with T trainers takes {fit.fixed_s:.3g} s + T x {fit.per_trainer_s:.3g} s (least squares "
-        "over all unmarked points).",
+        f"over {names}).",
         "",
     ]
 
@@ -436,7 +453,7 @@ def _build_conditions(plan: LoadPlan, target: str, measurements: Sequence[Measur
         f"- {show_count(plan.repeats, 'repeat')}, forwards and backwards in turn",
         f"- warm-up {describe_window(plan.warm_up)}, measured for {describe_window(plan.measure)}",
         f"- at the end, drained until no block arrived for {plan.drain.quiet_s:g} s",
-        f"- repeat with: `flobc ops load-test {SOURCE} --out DIR`",
+        f"- repeat with: `flobc ops load-test {SOURCE} --out DIR`, and the same `--dir` or `--release` if it had one",
         f"- run from: {describe_machine()}",
     ]
 

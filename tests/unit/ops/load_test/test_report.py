@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flobc.ops.load_test.measurement import Measurement
-from flobc.ops.load_test.plan import Drain, LoadPlan, Window
+from flobc.ops.load_test.plan import Drain, LoadPlan, LoadStep, Window
 from flobc.ops.load_test.report import build_markdown, compute_figures, describe_finding, write_report
 from flobc.ops.load_test.runner import START_S, compute_min_s, show_minutes
 from tests.unit.ops.load_test.test_figures import PLAN, STEPS, measure
@@ -96,6 +96,23 @@ def test_the_finding_says_which_ratio_saturates(per_trainer_s: float, words: str
     """The knee is at 0.414 * 2 s / per_trainer_s trainers."""
     measurements = [measure(step, round_s=2.0 + per_trainer_s * step.trainers) for step in STEPS]
     assert words in describe_finding(PLAN, compute_figures(PLAN, measurements))
+
+
+@pytest.mark.parametrize("other", [70, 100])
+def test_a_step_with_other_validators_does_not_bend_the_curve(tmp_path: Path, other: int) -> None:
+    """With four validators, the knee is at 0.414 * 4.5 s / 0.028 s = 67 trainers."""
+    series = [LoadStep(trainers=trainers, validators=4) for trainers in (25, 50, 75, 100)]
+    steps = (LoadStep(trainers=other, validators=1), *series)
+    measurements = [measure(step, round_s=4.5 + 0.007 * step.validators * step.trainers) for step in steps]
+    write(tmp_path, measurements, LoadPlan(name="curve", steps=steps))
+    text = (tmp_path / "report.md").read_text()
+    assert "takes 4.5 s + T x 0.028 s (least squares over 25:4, 50:4, 75:4, 100:4)" in text
+    assert "**75:4 saturates the system.**" in text
+
+
+def test_points_that_are_not_joined_keep_their_intervals(tmp_path: Path) -> None:
+    write(tmp_path, [measure(STEPS[0], round_s=seconds) for seconds in (2.0, 2.1)])
+    assert "LineCollection" in (tmp_path / "throughput.svg").read_text(), "matplotlib's name for error bars"
 
 
 def test_the_report_states_what_the_chain_ran_with_and_where_it_waited() -> None:
