@@ -1,6 +1,6 @@
 """Time ``flobc simulate`` with 1,000 virtual trainers and 20 rounds. With ``--json``, print one JSON object.
 
-Every update is trained, encoded, signed, scored by all validators certified in a block and written to disk. The
+Every update is trained, encoded, signed, scored by all validators, certified in a block and written to disk. The
 program measures this with four validators and with one, because Flower has one server. ``flower_training.py`` measures
 the same clients in Flower's Ray simulation, which only trains and averages.
 """

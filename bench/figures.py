@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Literal
 
 # If the median is more than this many times the fastest repeat, it is marked as noisy: other programs were running.
@@ -173,7 +173,17 @@ def build_row_of_passes(figure: Figure, reports: dict[str, list[Report]]) -> Row
     ]
     ratios = [each.ours if figure.peer is None else each.ratio for each in single]
     known = [value for value in ratios if value is not None]
-    return replace(row, span=(min(known), max(known)) if known else None)
+    # The best key can differ between passes, and the median of any one key would then understate that side.
+    ours = compute_median([each.ours for each in single])
+    peer = compute_median([each.peer for each in single])
+    ratio = ours / peer if ours is not None and peer else None
+    return Row(figure, ours, peer, ratio, row.noisy, (min(known), max(known)) if known else None)
+
+
+def compute_median(values: list[float | None]) -> float | None:
+    """Return the median of the values that were measured, or None."""
+    known = [value for value in values if value is not None]
+    return statistics.median(known) if known else None
 
 
 def read_value(source: Source, reports: dict[str, Report], better: str) -> tuple[float | None, bool]:

@@ -23,6 +23,12 @@ def test_the_peers_best_form_is_the_one_compared_with():
     assert (row.peer, row.ratio) == (2, 0.5)
 
 
+def test_the_peers_best_form_counts_in_each_pass():
+    passes = [{"slow_s": 8, "fast_s": 2}, {"slow_s": 2, "fast_s": 6}]
+    row = figures.build_row_of_passes(FASTER, {"bench_numerics": [{"rule_s": 1.0}] * 2, "flower_aggregation": passes})
+    assert (row.peer, row.ratio, row.span) == (2, 0.5, (0.5, 0.5))
+
+
 def test_a_figure_without_a_peer_has_only_our_value():
     row = build_row(SPEED, {"bench_numerics": {"gb_s": 2.0}})
     assert (row.ours, row.peer, row.ratio) == (2.0, None, None)
