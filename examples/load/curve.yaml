@@ -1,6 +1,7 @@
 # Throughput over the ratio of trainers to validators, up to a hundred trainers, for a release such as:
 #   helm install lab CHART -n flobc --set scaling=external,ratio=1:4,trainers.perPod=25,trainers.minIntervalMs=0 \
-#     --set 'chain.task=synthetic:parameters=20000' --set 'chain.options={--max-regression,0%}'
+#     --set 'chain.task=synthetic:parameters=20000\,training_ms=300' --set 'chain.options={--max-regression,0%}'
+# Trainers wait instead of computing. Otherwise one pod would fill a small machine, and more pods would add nothing.
 name: From 25 to 100 trainers
 steps:
   - {trainers: 25, validators: 4}
