@@ -8,7 +8,7 @@ seeds: 3
 notes:
   - >
     Each side uses the best learning rate for it: 0.0005, 0.001 or 0.002. The choice was made on the validation split with
-    seed 0, which is not among the seeds here. The test set was not used for it (`flobc docs benchmarks`).
+    seed 0, which is not among the seeds here. The test set was not used for it.
   - >
     "Centralised" keeps one optimizer for all passes, so only its last model is tested. "Centralised, restarted" starts a
     new optimizer in each round, as trainers do. So its model can be tested after each round, like theirs.
