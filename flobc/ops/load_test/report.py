@@ -124,7 +124,7 @@ def compute_figures(plan: LoadPlan, measurements: Sequence[Measurement]) -> Load
     minimum = min(measured, key=lambda step: step.trainers)
     alone = statistics.fmean(each.updates_per_s for each in by_step[minimum]) / minimum.trainers
     points = tuple(_build_point(plan, step, by_step[step], alone) for step in measured)
-    fit = fit_curve([point for point in select_series(points) if not point.marked])
+    fit = fit_curve(select_fitted(points))
     return LoadResults(points, fit, describe_conclusion(measurements, plan.max_machine_share))
 
 
@@ -138,6 +138,11 @@ def select_series(points: Sequence[StepResult]) -> list[StepResult]:
     usual = max(statistics.multimode(point.step.validators for point in points), default=0)
     alike = [point for point in ordered if point.step.validators == usual]
     return alike if len(alike) >= MIN_FIT else ordered
+
+
+def select_fitted(points: Sequence[StepResult]) -> list[StepResult]:
+    """Return the points of the series that the machine did not limit."""
+    return [point for point in select_series(points) if not point.marked]
 
 
 def fit_curve(points: Sequence[StepResult]) -> Fit | None:
@@ -301,7 +306,7 @@ def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
             f" At {len(marked)} of {len(figures.points)} points, a machine used more than {plan.max_machine_share:.0%} "
             "of its processors. These points are marked and excluded from the curve, because the machine limited them."
         )
-    passes = [point.passes for point in select_series(figures.points) if not point.marked]
+    passes = [point.passes for point in select_fitted(figures.points)]
     if not is_equal_work(passes):
         return (
             f"{words} The steps are not comparable, because their rounds had {min(passes):.2g} to {max(passes):.2g} "
@@ -435,7 +440,7 @@ def _build_fit(figures: LoadResults) -> list[str]:
     fit = figures.fit
     if fit is None:
         return []
-    names = ", ".join(point.step.name for point in select_series(figures.points) if not point.marked)
+    names = ", ".join(point.step.name for point in select_fitted(figures.points))
     return [
         f"The curve: a round with T trainers takes {fit.fixed_s:.3g} s + T x {fit.per_trainer_s:.3g} s (least squares "
         f"over {names}).",
