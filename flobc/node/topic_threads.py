@@ -106,10 +106,11 @@ class TopicReader:
         self._pass += 1
 
     def stop(self, timeout_s: float) -> None:
-        """Stop reading. Batches already read are still delivered if the loop keeps running."""
+        """Stop reading, if it has begun. Batches already read are still delivered if the loop keeps running."""
         self._stopping.set()
         self._room.release()
-        self._thread.join(timeout_s)
+        if self._thread.is_alive():
+            self._thread.join(timeout_s)
 
     def _run(self) -> None:
         current = 0

@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,7 @@ import pytest
 from flobc.adapters.grpc import LedgerClient, TlsSettings
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
-from flobc.errors import TransientError
+from flobc.errors import DataError, TransientError
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import create_system
@@ -224,9 +225,21 @@ def require_looks(system: SecureSystem, chain: str, capsys: pytest.CaptureFixtur
     assert "the server closed the connection" in capsys.readouterr().err
 
 
+def require_failure_ends_readers(system: SecureSystem, other_threads: set[threading.Thread]) -> None:
+    """A reader that outlived its closed topic would log that Kafka has failed, just before the true cause."""
+    readers = [thread for thread in set(threading.enumerate()) - other_threads if thread.name == "flobc-reader"]
+    assert len(readers) > VALIDATORS
+    for loop in system.loops.values():
+        loop.scheduler.post(partial(loop.fail, DataError("the true cause")))
+    wait_until(lambda: len(system.errors) == len(system.loops), "the end of the services")
+    assert set(map(str, system.errors)) == {"the true cause"}
+    wait_until(lambda: not any(thread.is_alive() for thread in readers), "the end of their readers")
+
+
 def test_the_sample_rights_are_enough_for_a_chain(system: SecureSystem, capsys: pytest.CaptureFixture[str]) -> None:
     genesis = load_genesis(system.root)
     before = len(list_denials(system, system.tls["ledger-0"]))
+    other_threads = set(threading.enumerate())
     for name in ("ledger-0", *USERS["validator"], "trainer-0"):
         system.start(name)
     client = LedgerClient([system.addresses["ledger-0"]], system.tls["trainer-0"])
@@ -243,3 +256,4 @@ def test_the_sample_rights_are_enough_for_a_chain(system: SecureSystem, capsys: 
     finally:
         client.close()
     assert len(list_denials(system, system.tls["ledger-0"])) == before, "a ledger was refused something"
+    require_failure_ends_readers(system, other_threads)

@@ -99,8 +99,10 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
                 loop.metrics.set("flobc_ready", 1)
 
             service.start(have_caught_up)
-            loop.run()
-            service.stop()
+            try:
+                loop.run()
+            finally:
+                service.stop()
     finally:
         server.stop(1.0)
         peers.close()

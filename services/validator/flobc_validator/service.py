@@ -176,8 +176,10 @@ def _serve(service: ValidatorService, scorer: ScoringProcesses, server: BlobServ
     service.start(lambda: have("log"))
     watch_workers(scorer.list_workers, loop)
     loop.scheduler.submit("prepare", scorer.prepare, 0, lambda _: have("scorer"))
-    loop.run()
-    service.stop()
+    try:
+        loop.run()
+    finally:
+        service.stop()
 
 
 def wait_for_start(
@@ -418,8 +420,7 @@ class ValidatorService:
         """Stop reading."""
         self._log.stop(STOP_S)
         self._outbox.stop(STOP_S)
-        if self._is_caught_up:
-            self._updates.stop(STOP_S)
+        self._updates.stop(STOP_S)
 
     def _step(self) -> None:
         """Start what the validator has to do.
