@@ -90,8 +90,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     with pytest.MonkeyPatch.context() as patch, ExitStack() as closing:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")
         patch.setenv(MOODS, str(moods))
-        chain = {"task": task.name, "trainers": TRAINERS, "validators": VALIDATORS}
-        system = closing.enter_context(faulty_system(folder / "chain", **chain))
+        system = closing.enter_context(faulty_system(folder / "chain", task, trainers=TRAINERS, validators=VALIDATORS))
         labels = {"namespace": "here", "release": "tests"}
         jobs = {"trainer": [], "validator": [], "ledger": []}
         prometheus = closing.enter_context(running_prometheus(folder / "prometheus", jobs, labels, rules))

@@ -29,7 +29,9 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
-from tests.support.gated_task import GATES, closed_gate, list_waiting, task
+from flobc.task_api.task import Task
+from tests.support import gated_task
+from tests.support.gated_task import GATES, closed_gate, list_waiting
 from tests.support.programs import require_kafka
 from tests.support.proxy import Proxy
 from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
@@ -135,7 +137,7 @@ class FaultySystem(WholeSystem):
 
 
 @contextmanager
-def faulty_system(root: Path, **changes: Any) -> Iterator[FaultySystem]:
+def faulty_system(root: Path, task: Task = gated_task.task, **changes: Any) -> Iterator[FaultySystem]:
     """A system for tests that is stopped at their end; skips where there is no Kafka or Redis, or only in Docker.
 
     ``changes`` replace settings of the run.
@@ -152,12 +154,12 @@ def faulty_system(root: Path, **changes: Any) -> Iterator[FaultySystem]:
         patch.setenv(GATES, str(gates))
         patch.setattr(local_system, "start_kafka", partial(start_kafka, more=_build_listeners(proxies)))
         patch.setattr(local_system, "_build_environment", partial(_detour, proxies, local_system._build_environment))
-        create_system(root, replace(_build_settings(), **changes), task, LEDGERS)
+        create_system(root, replace(_build_settings(task), **changes), task, LEDGERS)
         closing.enter_context(running(system, system.restart))
         yield system
 
 
-def _build_settings() -> ResolvedSettings:
+def _build_settings(task: Task) -> ResolvedSettings:
     settings = resolve({}, task, purpose="system").settings
     sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S)
     params = replace(settings.params, sync=sync, codec="float32")
