@@ -93,21 +93,26 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             loop.on_stop.append(peers.close)
             service = LedgerService(log, recorder, loop, history, checkpoint[0], annotations=chain.annotations)
             service.on_step_locked = models.prefetch_step
-
-            def have_caught_up() -> None:
-                server.set_serving(True)
-                loop.metrics.set("flobc_ready", 1)
-
-            service.start(have_caught_up)
-            try:
-                loop.run()
-            finally:
-                service.stop()
+            _serve(service, server, loop)
     finally:
         server.stop(1.0)
         peers.close()
         if log is not None:
             log.close(STOP_S)
+
+
+def _serve(service: LedgerService, server: LedgerServer, loop: EventLoop) -> None:
+    """Run the service until the loop stops. It is ready when it has read the log."""
+
+    def have_caught_up() -> None:
+        server.set_serving(True)
+        loop.metrics.set("flobc_ready", 1)
+
+    service.start(have_caught_up)
+    try:
+        loop.run()
+    finally:
+        service.stop()
 
 
 def _build_server(
