@@ -150,7 +150,8 @@ def publish_rubbish(stage: Stage) -> Iterator[None]:
                     publish_garbage(updates, genesis, stage.system.load_identity(name), height, fillings)
                 stage.system.wait_for_height(height + 1)
 
-    with stage.system.paused(*names), in_background(publish, ending):
+    # In a moving chain, the honest trainer could end each round before the rubbish arrives.
+    with stage.system.paused(*names), stage.system.stepping(), in_background(publish, ending):
         yield
 
 
@@ -328,9 +329,11 @@ def kill_a_trainer_again_and_again(stage: Stage) -> Iterator[None]:
 def in_background(work: Callable[[], None], ending: threading.Event) -> Iterator[None]:
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
-    yield
-    ending.set()
-    thread.join()
+    try:
+        yield
+    finally:
+        ending.set()
+        thread.join()
 
 
 @pytest.mark.soak

@@ -18,13 +18,13 @@ import pytest
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.run_directory import load_genesis
 from flobc.node.payload_transfer import build_records
-from flobc.numerics.codecs.chunking import chunk_bounds
 from flobc.ops.load_test.local_scaler import LocalScaler, scale
 from flobc.ops.load_test.node_metrics import announcing
 from flobc.ops.load_test.plan import LoadStep
 from flobc.ops.load_test.targets import open_local_metrics
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Topic
+from flobc.protocol.consensus.voting import count_payload_chunks
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import payload_root
@@ -92,9 +92,8 @@ def discover(system: WholeSystem, prometheus: Prometheus) -> bool:
 def publish_garbage(updates: Topic, genesis: Genesis, who: Identity, base: int, fillings: Sequence[bytes]) -> None:
     """Updates of one identity that no codec can read, rightly signed."""
     records: list[bytes] = []
-    bounds = chunk_bounds(genesis.model.size, genesis.model.chunk_size)
     for filling in fillings:
-        chunks = tuple(filling * (stop - start) for start, stop in bounds)
+        chunks = (filling,) * count_payload_chunks(genesis)
         header = UpdateHeader(
             chain=get_chain_id(genesis),
             trainer=who.public_key,

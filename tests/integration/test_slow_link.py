@@ -144,7 +144,7 @@ def test_an_update_that_needs_ten_minutes_arrives_although_the_link_is_cut_twice
     link.upload_rate = 35_000
     link.cuts = [update_bytes // 3, 2 * update_bytes // 3]
     link.outage_s = 45
-    options = ("--task", "synthetic:parameters=11000000", "--trainers", "1", "--validators", "1")
+    options = ("--task", "synthetic:parameters=11000000", "--codec", "int16", "--trainers", "1", "--validators", "1")
     with external_system(tmp_path, (*options, "--round-timeout", "30min"), kafka[0], redis_address) as system:
         system.start("ledger", "validator")
         system.start("trainer", kafka=link.address)

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from flobc.task_api.task import Evaluation, Examples, Vector
-from tests.support.paced_task import QUICK_S, PacedRegression
+from tests.support.paced_task import TRAINING_S, PacedRegression
 
 MOODS = "FLOBC_TEST_MOODS"
 """Names the folder in which a test leaves moods, in the environment that services inherit."""
@@ -28,7 +28,7 @@ class MoodyRegression(PacedRegression):
         return actual
 
 
-task = MoodyRegression("tests.support.moody_task:task", QUICK_S)
+task = MoodyRegression("tests.support.moody_task:task", TRAINING_S)
 
 
 def _has_mood(mood: str, pid: int) -> bool:

@@ -144,6 +144,15 @@ class WholeSystem:
             yield
 
     @contextmanager
+    def stepping(self) -> Iterator[None]:
+        """Inside ``moving``: let a round be trained only when the test waits for its block."""
+        self._gate.close()
+        try:
+            yield
+        finally:
+            self._gate.open()
+
+    @contextmanager
     def paused(self, *names: str) -> Iterator[None]:
         """Processes that exist and do nothing, as on a machine that hangs."""
         numbers = [pid for name in names if (pid := self.get_process(name).pid) is not None]
