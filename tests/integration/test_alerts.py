@@ -90,7 +90,9 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     with pytest.MonkeyPatch.context() as patch, ExitStack() as closing:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")
         patch.setenv(MOODS, str(moods))
-        system = closing.enter_context(faulty_system(folder / "chain", task, trainers=TRAINERS, validators=VALIDATORS))
+        # The backstop would refuse the worse model of ModelRegressed.
+        options = {"trainers": TRAINERS, "validators": VALIDATORS, "max_regression": 0}
+        system = closing.enter_context(faulty_system(folder / "chain", task, **options))
         labels = {"namespace": "here", "release": "tests"}
         jobs = {"trainer": [], "validator": [], "ledger": []}
         prometheus = closing.enter_context(running_prometheus(folder / "prometheus", jobs, labels, rules))
@@ -166,6 +168,7 @@ def cut_a_validator_off(stage: Stage) -> Iterator[None]:
 @causes("ModelRegressed")
 def lose_the_model_s_worth(stage: Stage) -> Iterator[None]:
     names = [f"validator-{index}" for index in range(VALIDATORS)]
+    stage.system.wait_until("earlier losses", lambda: bool(stage.prometheus.query("flobc_model_loss offset 30s")))
     with in_mood(stage.moods, "worse", *stage.list_pids(*names)):
         yield
 

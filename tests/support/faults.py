@@ -137,10 +137,10 @@ class FaultySystem(WholeSystem):
 
 
 @contextmanager
-def faulty_system(root: Path, task: Task = gated_task.task, **changes: Any) -> Iterator[FaultySystem]:
+def faulty_system(root: Path, task: Task = gated_task.task, **options: Any) -> Iterator[FaultySystem]:
     """A system for tests that is stopped at their end; skips where there is no Kafka or Redis, or only in Docker.
 
-    ``changes`` replace settings of the run.
+    ``options`` are those of a run.
     """
     require_kafka(in_container=False)
     gates = root.parent / "gates"
@@ -154,16 +154,16 @@ def faulty_system(root: Path, task: Task = gated_task.task, **changes: Any) -> I
         patch.setenv(GATES, str(gates))
         patch.setattr(local_system, "start_kafka", partial(start_kafka, more=_build_listeners(proxies)))
         patch.setattr(local_system, "_build_environment", partial(_detour, proxies, local_system._build_environment))
-        create_system(root, replace(_build_settings(task), **changes), task, LEDGERS)
+        create_system(root, _build_settings(task, options), task, LEDGERS)
         closing.enter_context(running(system, system.restart))
         yield system
 
 
-def _build_settings(task: Task) -> ResolvedSettings:
-    settings = resolve({}, task, purpose="system").settings
+def _build_settings(task: Task, options: Mapping[str, Any]) -> ResolvedSettings:
+    settings = resolve({"trainers": TRAINERS, "validators": VALIDATORS, **options}, task, purpose="system").settings
     sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S)
     params = replace(settings.params, sync=sync, codec="float32")
-    return replace(settings, trainers=TRAINERS, validators=VALIDATORS, params=params, chunk_size=CHUNK_SIZE)
+    return replace(settings, params=params, chunk_size=CHUNK_SIZE)
 
 
 def _build_listeners(proxies: Mapping[str, Proxy]) -> dict[str, str]:
