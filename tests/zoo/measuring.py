@@ -1,28 +1,22 @@
 """What is asked of every model of the zoo, and the page that holds the answers.
 
-Usage: python -m tests.zoo.measuring [--seeds 5] [--out docs/reference/tested-models.md] [NAME ...]
+Usage: make zoo, then python -m tests.zoo.measuring
 
-The packages that models are from are those of tests/zoo/requirements.txt. Results are kept in .bench/zoo as they
-come, so an interrupted call goes on.
+The tests store their comparisons in .bench/zoo. This program writes docs/reference/tested-models.md from them.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import math
 import statistics
-import time
-import warnings
 from dataclasses import dataclass
-from importlib.metadata import PackageNotFoundError, version
+from importlib.metadata import version
 from pathlib import Path
-from typing import Any
 
 import torch
 from safetensors.torch import load_file
 
-from flobc import RunSettings, run
+from flobc import RunSettings, __version__, run
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_parameters import ResolvedSettings
@@ -35,9 +29,11 @@ from flobc.preparation.data_shards import build_shards
 from flobc.task_api.task import Evaluation, Task
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
 from tests.zoo.architectures import ZOO, Architecture
+from tools.generated import ROOT
 
-# 97.5 % points of Student's t for 1 to 9 degrees of freedom
-_STUDENT = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26)
+SEEDS = 3  # more would narrow the intervals, but the zoo is slow already
+_STUDENT = 4.30  # the 97.5 % point of Student's t for SEEDS - 1 degrees of freedom
+_ROWS = ROOT / ".bench" / "zoo" / __version__
 
 
 @dataclass(frozen=True)
@@ -57,7 +53,7 @@ class Comparison:
     def margin(self) -> float:
         """Half the width of the difference's 95 % interval."""
         apart = [a - b for a, b in zip(self.ours, self.plain, strict=True)]
-        return _STUDENT[len(apart) - 2] * statistics.stdev(apart) / math.sqrt(len(apart))
+        return _STUDENT * statistics.stdev(apart) / math.sqrt(len(apart))
 
 
 def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) -> RunSettings:
@@ -67,10 +63,10 @@ def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) 
     )
 
 
-def compare(architecture: Architecture, seeds: int) -> Comparison:
+def compare(architecture: Architecture) -> Comparison:
     """Train the model with several seeds on a chain and plainly. Neither has momentum at the server."""
     ours, plain = [], []
-    for seed in range(seeds):
+    for seed in range(SEEDS):
         task, settings = architecture.build_task(), build_settings(architecture, seed)
         result = run(settings, task=task, server_optimizer="none")
         last = result.tests[max(result.tests)]
@@ -123,78 +119,49 @@ def count_parameters(task: Task) -> int:
     return sum(tensor.size for tensor in task.model_info().tensors if tensor.kind == "train")
 
 
-def measure_row(name: str, seeds: int) -> dict[str, Any]:
-    """Return what the page says of one model."""
-    architecture, start_s = ZOO[name], time.monotonic()
-    actual = compare(architecture, seeds)
-    try:
-        release = version(architecture.package)
-    except PackageNotFoundError:
-        release = "-"
-    return {
-        "name": name,
-        "package": f"{architecture.package} {release}",
-        "what": architecture.what,
-        "parameters": count_parameters(architecture.build_task()),
-        "measure": actual.measure,
-        "ours": statistics.mean(actual.ours),
-        "plain": statistics.mean(actual.plain),
-        "difference": actual.difference,
-        "margin": actual.margin,
-        "seconds": time.monotonic() - start_s,
-    }
+def store_row(name: str, actual: Comparison) -> None:
+    """Store a model's row of the page."""
+    architecture = ZOO[name]
+    cells = (
+        architecture.what,
+        f"{architecture.package} {version(architecture.package)}",
+        f"{count_parameters(architecture.build_task()):,}",
+        actual.measure,
+        f"{statistics.mean(actual.ours):.3g}",
+        f"{statistics.mean(actual.plain):.3g}",
+        f"{round(actual.difference, 9):+z.2g} ± {round(actual.margin, 9):.2g}",  # without the noise of floats
+    )
+    _ROWS.mkdir(parents=True, exist_ok=True)
+    (_ROWS / name).write_text(f"| {' | '.join(cells)} |\n", encoding="utf-8")
 
 
-PAGE = """# Models that were tried
+PAGE = f"""# Models that were tried
 
 Look here to see whether a model like yours has been trained on a chain.
 
 Each model below is a tiny configuration of a public package. Three trainers train it on a chain that four validators
-certify, with {seeds} seeds. Beside it stands plain federated averaging: a script of ordinary torch with the same first
+certify, with {SEEDS} seeds. Beside it stands plain federated averaging: a script of ordinary torch with the same first
 model, shards and number of steps. The last column is the mean of the paired differences with its 95 % interval.
-These chains have no server optimiser, because plain averaging has none.
+These chains have no server optimiser, because plain averaging has none. The figures are of FLoBC {__version__}.
 
 `make zoo` also checks each of them: one, two and three workers make the same chain, the chain verifies from its
 genesis on, and the exported model loads strictly into the plain module and scores the same.
 
-`python -m tests.zoo.measuring` writes this page. The models are in `tests/zoo/architectures.py`, and serve as examples
-of tasks too.
+After that, `python -m tests.zoo.measuring` writes this page. The models are in `tests/zoo/architectures.py`, and serve
+as examples of tasks too.
 
 | model | package | learnt parameters | measure | chain | plain averaging | difference |
 | --- | --- | --- | --- | --- | --- | --- |
 """
 
 
-def write_page(rows: list[dict[str, Any]], seeds: int, out: Path) -> None:
+def write_page() -> None:
     """Write the table of all models."""
-    lines = []
-    for row in rows:
-        numbers = [f"{row[name]:.3g}" for name in ("ours", "plain")]
-        difference = f"{row['difference']:+.2g} ± {row['margin']:.2g}"
-        cells = [row["what"], row["package"], f"{row['parameters']:,}", row["measure"], *numbers, difference]
-        lines.append(f"| {' | '.join(cells)} |\n")
-    out.write_text(PAGE.format(seeds=seeds) + "".join(lines), encoding="utf-8")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("names", nargs="*", help="models to measure again; default: those not measured yet")
-    parser.add_argument("--seeds", type=int, default=5)
-    parser.add_argument("--out", type=Path, default=Path("docs/reference/tested-models.md"))
-    options = parser.parse_args()
-    warnings.filterwarnings("ignore")
-    torch.set_num_threads(1)
-    kept = Path(".bench/zoo")
-    kept.mkdir(parents=True, exist_ok=True)
-    for name in options.names or ZOO:
-        file = kept / f"{name}.json"
-        if options.names or not file.exists():
-            row = measure_row(name, options.seeds)
-            file.write_text(json.dumps(row))
-            print(f"{name}: {row['ours']:.3g} and {row['plain']:.3g}, {row['seconds']:.0f} s", flush=True)
-    rows = [json.loads(file.read_text()) for name in ZOO if (file := kept / f"{name}.json").exists()]
-    write_page(rows, options.seeds, options.out)
+    if missing := [name for name in ZOO if not (_ROWS / name).exists()]:
+        raise SystemExit(f"{len(missing)} models are not measured, such as {missing[0]}; run make zoo first.")
+    rows = "".join((_ROWS / name).read_text(encoding="utf-8") for name in ZOO)
+    (ROOT / "docs" / "reference" / "tested-models.md").write_text(PAGE + rows, encoding="utf-8")
 
 
 if __name__ == "__main__":
-    main()
+    write_page()

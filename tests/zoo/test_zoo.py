@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.zoo.architectures import ZOO, list_names
-from tests.zoo.measuring import compare, require_export, require_one_chain
+from tests.zoo.measuring import compare, require_export, require_one_chain, store_row
 
 pytestmark = pytest.mark.slow
 
@@ -39,6 +39,7 @@ def test_all_other_models(name: str, tmp_path: Path) -> None:
 def test_learns_as_plain_averaging(name: str) -> None:
     """The mean difference lies within its interval, or is too small to matter."""
     pytest.importorskip(ZOO[name].module)
-    actual = compare(ZOO[name], seeds=3)
+    actual = compare(ZOO[name])
+    store_row(name, actual)
     size = abs(sum(actual.plain) / len(actual.plain))
     assert abs(actual.difference) <= max(actual.margin, 0.03 * size)
