@@ -6,7 +6,6 @@ compares the causes with the rules. ``test_dashboards.py`` has the short form.
 
 from __future__ import annotations
 
-import itertools
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -30,6 +29,8 @@ from tests.support.prometheus import Prometheus, find_program, running_prometheu
 
 PATIENCE_S = 600.0
 """Some alerts need the trend of several minutes."""
+FULL_AFTER_S = 360
+"""A quarter of it covers the minute for which StoreFillsSoon waits, and the pause between two measurements."""
 TRAINERS, VALIDATORS = 4, 7
 """Seven validators, of which five must agree: one that is silent is another alert than two."""
 Cause = Callable[["Stage"], "Iterator[None]"]
@@ -251,19 +252,22 @@ def leave_redis_no_room(stage: Stage) -> Iterator[None]:
 
 @causes("StoreFillsSoon")
 def fill_redis_steadily(stage: Stage) -> Iterator[None]:
-    """Its room would be gone in minutes."""
-    ending = threading.Event()
-
-    def fill() -> None:
-        with stage.system.open_redis() as redis:
-            for number in itertools.count():
-                if ending.wait(1):
-                    return
-                redis.call("SET", f"rubbish:{number}", bytes(50_000), "EX", 300)
-
+    """A prediction begins when half of the room is gone. The alert then has time to fire before the store is full."""
+    ending, keys = threading.Event(), list[str]()
     with stage.system.open_redis() as redis:
         used = int(redis.get_info()["used_memory"])
-    with changed_redis(stage, maxmemory=2 * used + 30_000_000), in_background(fill, ending):
+    room = used + 30_000_000
+
+    def fill() -> None:
+        start_s = time.monotonic()
+        with stage.system.open_redis() as redis:
+            while not ending.wait(1):
+                wanted = used + room * (time.monotonic() - start_s) / FULL_AFTER_S
+                keys.append(f"rubbish:{len(keys)}")
+                redis.call("SET", keys[-1], bytes(max(0, int(wanted) - int(redis.get_info()["used_memory"]))))
+            redis.call("DEL", *keys)
+
+    with changed_redis(stage, maxmemory=used + room), in_background(fill, ending):
         yield
 
 

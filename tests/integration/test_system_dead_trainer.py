@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.readers import open_chain
 from flobc.protocol.blocks import Block, Closing
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_seen_blocks
 
 ROUND_TIMEOUT_S = 20
-"""At least ten median rounds of this task, else a deadline would look like a slow round."""
-MIN_PERIODS = 10
+"""Many rounds of this task, so that only the dead trainer misses a deadline."""
 WARM_UP = 10
 BASELINE_ROUNDS = 10
 BLOCKS_AFTER = 7
@@ -48,6 +48,8 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
         system.wait_for_height(killed_in + BLOCKS_AFTER, LONG_S)
         rounds_s = read_rounds(system)
         blocks = read_blocks_from(system, killed_in, killed_in + BLOCKS_AFTER)
+        names = set(system.list_names("trainer")) - {VICTIM}
+        survivors = {load_key_file(system.root / "nodes" / name / "key").public_key for name in names}
         system.restart()
         system.wait_for_progress(VICTIM, system.read_height())
         system.check()
@@ -63,7 +65,8 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
     assert len(delayed) == 1
     steps = {block.header.step for block in blocks if block.height in delayed}
     assert steps == {1 if scheme == "bsp" else 2}
-    assert MIN_PERIODS * median_s <= ROUND_TIMEOUT_S, "the machine is too busy for this period to tell anything"
+    delivered = {item.trainer for block in blocks if block.height in delayed for item in block.body.decisions}
+    assert delivered == survivors, "the round waited for another trainer than the dead one"
 
 
 def kill_in_a_round(system: WholeSystem, median_s: float) -> int:
