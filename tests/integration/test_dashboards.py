@@ -15,7 +15,6 @@ from typing import Any
 import httpx
 import pytest
 
-from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.run_directory import load_genesis
 from flobc.node.payload_transfer import build_records
 from flobc.ops.load_test.local_scaler import LocalScaler, scale
@@ -117,7 +116,7 @@ def read_total(prometheus: Prometheus, metric: str) -> float:
 def misbehave(system: WholeSystem, prometheus: Prometheus) -> None:
     """Use a frozen trainer's key to send rubbish until it was rejected, then two updates of one identity as long."""
     until_s = time.monotonic() + PATIENCE_S
-    genesis, who = load_genesis(system.root), load_key_file(system.root / "nodes" / VICTIM / "key")
+    genesis, who = load_genesis(system.root), system.load_identity(VICTIM)
     for fillings, counted in (
         ((b"\xff",), f'flobc_trainer_updates_total{{outcome="rejected",trainer="{who.public_key.hex()[:8]}"}}'),
         ((b"\xff", b"\xfe"), 'flobc_evidence_total{role="trainer"}'),

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.readers import open_chain
 from flobc.protocol.blocks import Block, Closing
 from tests.support.system import WholeSystem, whole_system
@@ -49,7 +48,7 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
         rounds_s = read_rounds(system)
         blocks = read_blocks_from(system, killed_in, killed_in + BLOCKS_AFTER)
         names = set(system.list_names("trainer")) - {VICTIM}
-        survivors = {load_key_file(system.root / "nodes" / name / "key").public_key for name in names}
+        survivors = {system.load_identity(name).public_key for name in names}
         system.restart()
         system.wait_for_progress(VICTIM, system.read_height())
         system.check()

@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.grpc import LedgerClient
 from flobc.chain.local_system_directory import SystemPlan
@@ -27,7 +26,6 @@ from flobc.ops.local.system import create_system
 from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
 from flobc.task_api.task import Task
 from tests.support import gated_task
@@ -54,12 +52,6 @@ class FaultySystem(WholeSystem):
     @property
     def genesis(self) -> Genesis:
         return load_genesis(self.root)
-
-    def get_directory(self, name: str) -> Path:
-        return self.root / "nodes" / name
-
-    def load_identity(self, name: str) -> Identity:
-        return load_key_file(self.get_directory(name) / "key")
 
     def start(self, name: str) -> None:
         """Start one service and do not wait for it, nor for anybody else."""

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
@@ -32,6 +33,7 @@ from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_identity_key
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.voting import is_base_open
+from flobc.protocol.identity import Identity
 from tests.support.freezing import frozen
 from tests.support.programs import require_kafka, require_redis
 from tests.support.round_gate import RoundGate
@@ -164,6 +166,12 @@ class WholeSystem:
             return get_server(self.root, name)
         role, _, index = name.partition("-")
         return get_process(self.root, role, int(index))
+
+    def get_directory(self, name: str) -> Path:
+        return self.root / "nodes" / name
+
+    def load_identity(self, name: str) -> Identity:
+        return load_key_file(self.get_directory(name) / "key")
 
     def read_progress(self, name: str) -> int:
         """The newest height that a service's log speaks of; -1 when there is none."""
