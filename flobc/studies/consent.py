@@ -125,7 +125,7 @@ class SiteState:
     Attributes:
         key: Its public key.
         approved: The approvals that wait for their check or their turn.
-        pauses: By data set, the study whose check has ended its standing consent. See ``find_pause``.
+        pauses: By data set, the study whose check or loss has ended its standing consent. See ``find_pause``.
     """
 
     FORMAT: ClassVar[str] = "flobc-site"
@@ -258,7 +258,9 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     if board.federation.versions[: len(known)] == known:
         state = replace(state, federation=board.federation)
     for item in state.participations:
-        if item.end is None and not is_current(item.protocol):
+        if item.proof is None and item.end is None and _has_used(state, board.studies.get(item.study)):
+            state = _end_forgotten(state, item)
+        elif item.end is None and not is_current(item.protocol):
             state = _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
         elif item.proof is None and item.end is None:
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
@@ -492,12 +494,33 @@ def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participati
     return [item for slot, item in serving.items() if slot not in running]
 
 
-def restore_account(state: SiteState, board: Board) -> SiteState:
+def restore_account(policy: SitePolicy, state: SiteState, board: Board) -> SiteState:
     """Return the state in which all consents that only the board remembers are ended, and charged in full."""
     for study, name, consent in list(_list_forgotten(state, board)):
-        end = Status(study.id, "withdrawn", "the site lost its state")
-        state = _set(state, replace(_reserve(study, name), consent=consent, end=end))
+        item = replace(_reserve(study, name), consent=consent)
+        dataset = policy.datasets.get(item.dataset)
+        if consent.validator and (dataset is None or dataset.validation in (None, dataset.path)):
+            item = replace(item, is_scored_on=True)
+        state = _end_forgotten(state, item)
     return state
+
+
+def _has_used(state: SiteState, study: BoardStudy | None) -> bool:
+    """Return whether the site has published a status in a study that started with it.
+
+    It stores its state first. So if the consent is still unused there, the state comes from a backup.
+    """
+    if study is None or study.started is None:
+        return False
+    name = _get_name(state, study.proposed)
+    return name in study.started.consents and name in study.statuses
+
+
+def _end_forgotten(state: SiteState, item: Participation) -> SiteState:
+    """Return the state in which a study has ended without returning any privacy."""
+    if item.is_exact:  # later checks cannot compare their patients with those whose figures it has published
+        state = replace(state, pauses={**state.pauses, item.dataset: item.name})
+    return _set(state, replace(item, end=Status(item.study, "withdrawn", "the site lost its state")))
 
 
 def list_running(state: SiteState) -> list[StartedStudy]:

@@ -300,7 +300,7 @@ class SiteService:
                 self._jobs.forget(study.id)
         else:
             require((problem := find_unknown_consent(self._state, board)) is None, str(problem))
-            self._store(restore_account(self._state, board))
+            self._store(restore_account(site.policy, self._state, board))
         return True
 
     def _approve(self, study: bytes, site: Site, board: Board, now_s: int) -> None:
@@ -493,8 +493,8 @@ class SiteService:
         for name, dataset in self._policy.datasets.items():
             if dataset.approve and (study := find_pause(self._state, name)):
                 yield (
-                    f"The study {study} did not fit the data set {name}, which now has no standing consent until a "
-                    "steward approves a study."
+                    f"The study {study} did not fit the data set {name}, or the site has lost its record. The data "
+                    "set now has no standing consent until a steward approves a study."
                 )
         for item in self._state.participations:
             if self._has_other_data(site, item):

@@ -155,9 +155,37 @@ def test_a_site_without_its_account_waits_for_its_steward():
     sites.propose(build_proposal("a", noise=NOISE))
     sites.states["south"] = SiteState(CARDS["south"].key, FEDERATION)
     assert "south" not in sites.propose(build_proposal("b", noise=NOISE)).consents
-    sites.states["south"] = restore_account(sites.states["south"], sites.board)
+    sites.states["south"] = restore_account(sites.sites["south"].policy, sites.states["south"], sites.board)
     sites.step()
     assert get_spent(sites.states["south"]) == pytest.approx(4.46, abs=0.01)
+
+
+@pytest.mark.parametrize("ending", [None, "finished", "failed"])
+@pytest.mark.parametrize("now_s", [0, DEADLINE_S + START_WITHIN_S])
+def test_a_backup_from_before_the_start_returns_no_privacy(ending, now_s):
+    """STUDY-10."""
+    sites = Sites(BUDGET)
+    study = sites.propose(build_proposal(noise=NOISE))
+    backup = sites.states["south"]
+    sites.conclude()
+    if ending:
+        sites.states["south"] = settle(sites.states["south"], Status(study.proposed.id, ending), None)
+        sites.step()
+    sites.states["south"] = backup
+    sites.step(now_s)
+    assert get_spent(sites.states["south"]) == pytest.approx(3.0, abs=0.01)
+    assert not list_running(sites.states["south"]), "a second training would spend the reserved privacy again"
+
+
+def test_a_restored_account_has_the_losses_that_were_published_without_noise():
+    """STUDY-10."""
+    sites = Sites("approve: [{code: none}]")
+    sites.propose(build_proposal(noise=NOISE))
+    sites.conclude()
+    restored = restore_account(sites.sites["south"].policy, SiteState(CARDS["south"].key, FEDERATION), sites.board)
+    assert get_spent(restored) == get_spent(sites.states["south"]) == float("inf")
+    sites.states["south"] = restored
+    assert set(NAMES) - sites.propose(build_proposal("next")).consents.keys() == {"south"}
 
 
 def test_the_account_survives_a_new_key():
@@ -174,7 +202,7 @@ def test_the_account_survives_a_new_key():
     sites.states["south"] = SiteState(key.public_key, FEDERATION)
     sites.step()
     assert "restore the account" in find_obstacle(sites.sites["south"], sites.states["south"], sites.board)
-    sites.states["south"] = restore_account(sites.states["south"], sites.board)
+    sites.states["south"] = restore_account(sites.sites["south"].policy, sites.states["south"], sites.board)
     sites.step()
     assert find_obstacle(sites.sites["south"], sites.states["south"], sites.board) is None
     assert get_spent(sites.states["south"]) == pytest.approx(3.0, abs=0.01)

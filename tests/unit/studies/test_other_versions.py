@@ -78,7 +78,9 @@ def test_a_proposal_that_its_release_refused_erases_no_study_after_an_upgrade(mo
     def restore() -> tuple[bytes, float]:
         board = read_board(records)
         assert has_forgotten(lost, board)
-        spent = compute_spent(restore_account(lost, board).participations, "patients", 1e-5)
+        spent = compute_spent(
+            restore_account(sites.sites["south"].policy, lost, board).participations, "patients", 1e-5
+        )
         return board.find_study("relapse").proposed.id, spent
 
     before = restore()
