@@ -69,7 +69,7 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     yield "written by", show_writer(report.release, genesis.version)
     yield "not proved", "which code, data and noise each trainer really used"
     if report.uncertified:
-        yield "not certified", _join(report.uncertified)
+        yield "not certified", ", ".join(map(_escape, report.uncertified))  # all, or a forger could hide one
 
 
 def show_writer(release: str | None, protocol: int) -> str:

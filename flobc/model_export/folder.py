@@ -10,6 +10,7 @@ GENESIS = "genesis"
 CHAIN = "chain.flobc.zip"
 REPORTS = "reports"
 FOLDS = "studies"
+PAGE = "results.html"
 RESULTS_MANIFEST = "flobc-results.json"
 
 

@@ -27,7 +27,7 @@ from flobc.chain.verification import require_chain_id
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
 from flobc.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors
-from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, VECTOR
+from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
 from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
@@ -127,14 +127,20 @@ def _list_study_files(study: StartedStudy) -> dict[str, bytes]:
 
 
 def hash_files(folder: Path) -> dict[str, str]:
-    """Return the SHA-256 of each file that a manifest lists. Hidden files belong to Git or to a model hub."""
+    """Return the SHA-256 of each file that a manifest lists."""
     digests = {}
     for path in sorted(folder.rglob("*")):
         name = path.relative_to(folder).as_posix()
-        if path.is_file() and name not in (MANIFEST, SIGNATURE) and not name.startswith("."):
+        if path.is_file() and name not in (MANIFEST, SIGNATURE) and not _is_metadata(name):
             with path.open("rb") as file:
                 digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
     return digests
+
+
+def _is_metadata(name: str) -> bool:
+    """Git and model hubs add hidden files at the root, and macOS adds its own to any folder."""
+    last = name.rpartition("/")[2]
+    return name.startswith(".") or last == ".DS_Store" or last.startswith("._")
 
 
 def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: bytes | None = None) -> ModelReport:
@@ -155,6 +161,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     height = 0
     try:
         _require_no_links(folder)
+        _require_no_results(folder)
         manifest, head, appointing = _read_manifest(folder, genesis.version)
         height = 0 if head is None else head.header.height
         known = extend(genesis, get_chain_id(genesis), (), (*appointing, *filter(None, [head])))
@@ -212,6 +219,13 @@ def _require_no_links(folder: Path) -> None:
             raise DataError(f"{name!r} is a symbolic link, so verify and use a copy without links (cp -rL)")
 
 
+def _require_no_results(folder: Path) -> None:
+    """Otherwise a forged page would pass as verified, in a study's folder that is made to look like a model's."""
+    for name in (PAGE, RESULTS_MANIFEST):
+        if (folder / name).exists():
+            raise DataError(f"{name} belongs to a study's folder, but this is a model's, which cannot prove it")
+
+
 def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> StartedStudy | None:
     if not (folder / STUDY).is_file():
         if federation_id is not None:
@@ -220,7 +234,7 @@ def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> 
     study = read_study((folder / STUDY).read_bytes(), genesis, STUDY, federation_id)
     agreed = _list_study_files(study)
     present = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
-    for name in sorted({*agreed, *present}):
+    for name in sorted({*agreed, *(name for name in present if not _is_metadata(name))}):
         if name not in present or (folder / name).read_bytes() != agreed.get(name):
             raise DataError(f"{name!r} is not the code or schema to which the sites consented")
     return study

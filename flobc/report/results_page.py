@@ -12,6 +12,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
+from flobc.model_export.folder import PAGE
 from flobc.protocol.versions import FORMATS
 from flobc.report.earlier_wording import restore_wording
 from flobc.results.results import Results, SiteResult
@@ -28,7 +29,6 @@ __all__ = [
     "write_page",
 ]
 
-PAGE = "results.html"
 TABLES = "tables"
 _SHEETS = ("flow", "table1", "performance", "heterogeneity", "calibration", "constant", "alone", "sites")
 FILES = (PAGE, *(f"{TABLES}/{name}.csv" for name in _SHEETS))
@@ -95,7 +95,7 @@ def check_results(results: Results, folder: Path, version: int = FORMATS["flobc-
         return [f"{PAGE} and its tables were not compared with the reports. {error}"]
     for name, content in expected.items():
         _require_content(folder / name, content)
-    for path in sorted((folder / TABLES).glob("*.csv")):
+    for path in sorted((folder / TABLES).glob("[!.]*.csv")):
         if f"{TABLES}/{path.name}" not in expected:
             raise DataError(f"{path} does not follow from the sites' figures; move it out of the folder.")
     return []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.analysis.delivered_model import choose_height
@@ -21,6 +22,14 @@ from flobc.studies.chain_study import build_annotations
 from flobc.studies.proof import StartedStudy
 
 
+@dataclass(frozen=True)
+class VerifiedResult:
+    """The digest of a study's model. ``incomplete`` says why its files could not be compared with it."""
+
+    model: bytes
+    incomplete: IncompleteError | None
+
+
 def open_result_chain(path: Path) -> closing[ChainReader]:
     """Open the chain that a study of this or an earlier release has delivered. **Raises** DataError."""
     return closing(ExportReader(path, reads_earlier=True))
@@ -32,12 +41,14 @@ def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
         return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
 
 
-def verify_result(study: StartedStudy, folder: Path) -> bytes:
-    """Return the digest of a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
+def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
+    """Verify a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
     chain = get_chain_id(study.genesis)
+    incomplete = None
     try:
         height = verify_model(folder / MODEL, chain, study.start.federation).height
-    except IncompleteError as error:  # all else holds, but a library has converted the tensors; flobc verify says so
+    except IncompleteError as error:  # all else holds, but a library has converted the tensors
+        incomplete = error
         height = error.height
     with open_result_chain(folder / CHAIN) as reader:
         require_chain_id(reader.genesis, chain)
@@ -49,4 +60,5 @@ def verify_result(study: StartedStudy, folder: Path) -> bytes:
             raise DataError("The study's chain does not have exactly its rounds.")
         if height != (best := choose_height(reader)):
             raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
-        return reader.require_block(height).header.model if height else study.genesis.initial_model
+        model = reader.require_block(height).header.model if height else study.genesis.initial_model
+    return VerifiedResult(model, incomplete)

@@ -21,12 +21,12 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.readers.base import STUDY
-from flobc.errors import DataError, LocalProtocolError, UsageError, VerificationError, VersionError
+from flobc.errors import DataError, IncompleteError, LocalProtocolError, UsageError, VerificationError, VersionError
 from flobc.model_export.folder import CHAIN, FOLDS, REPORTS, RESULTS_MANIFEST
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.versions import describe_format, find_release, read_format
-from flobc.report.results_page import PAGE, check_results, write_page
+from flobc.report.results_page import PAGE, TABLES, check_results, write_page
 from flobc.results.results import Results
 from flobc.site.audit_log import describe_body
 from flobc.site.delivered_files import verify_result
@@ -51,15 +51,17 @@ class _Ignored:
 
 @dataclass(frozen=True)
 class ExportReport:
-    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the page.
+    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about its files.
 
-    ``release`` is the one that the folder names as its writer.
+    ``release`` is the one that the folder names as its writer. With ``incomplete``, nothing proves the files of a
+    model, and a caller that vouches for them must raise it.
     """
 
     deliveries: tuple[Delivery, ...]
     results: Results
     unchecked: tuple[str, ...]
     release: str | None
+    incomplete: IncompleteError | None
 
 
 def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
@@ -115,7 +117,9 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
         deliveries = tuple(fold.deliveries[0] for fold in folds)
         results = build_series_results(deliveries)
         unchecked = (*check_results(results, folder, version), *(each for fold in folds for each in fold.unchecked))
-        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release)
+        unchecked += _name_other_files(folder, FOLDS)
+        incomplete = next((fold.incomplete for fold in folds if fold.incomplete), None)
+        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete)
     except VersionError:
         raise
     except (UsageError, OSError) as error:
@@ -163,11 +167,21 @@ def _read_outcome(folder: Path, federation_id: bytes | None) -> Outcome:
 def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
     version, release = _read_manifest(folder)
     outcome = _read_outcome(folder, federation_id)
-    if has_chain := (folder / CHAIN).exists() or (folder / MODEL).exists():
-        verify_result(outcome.study, folder)
+    has_chain = (folder / CHAIN).exists() or (folder / MODEL).exists()
+    incomplete = verify_result(outcome.study, folder).incomplete if has_chain else None
     delivery = read_delivery(outcome, folder / CHAIN if has_chain else None)
     results = build_results(delivery)
-    return ExportReport((delivery,), results, tuple(check_results(results, folder, version)), release)
+    unchecked = tuple(check_results(results, folder, version))
+    unchecked += _name_other_files(folder, STUDY, MODEL, CHAIN, _IGNORED, *_FOLDERS)
+    return ExportReport((delivery,), results, unchecked, release, incomplete)
+
+
+def _name_other_files(folder: Path, *checked: str) -> tuple[str, ...]:
+    """Return a sentence about each file or folder that a reader could mistake for a verified one."""
+    others = (
+        path for path in sorted(folder.glob("[!.]*")) if path.name not in (PAGE, TABLES, RESULTS_MANIFEST, *checked)
+    )
+    return tuple(f"{str(path)!r} is no part of the study's results, and was not checked." for path in others)
 
 
 def _format_record(cls: type[Report | Status | Stop], record: BoardRecord) -> bytes:

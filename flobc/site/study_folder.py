@@ -203,7 +203,7 @@ class StudyFolder:
         """Copy the model and the chain to ``out``, and return the model's digest. **Raises** like ``verify_result``."""
         try:
             if out.exists():
-                return verify_result(study, out)
+                return verify_result(study, out).model
             with (
                 new_directory(out) as folder,
                 open_regular(self.work / RESULT) as file,
@@ -213,7 +213,7 @@ class StudyFolder:
                 if sum(entry.file_size for entry in archive.infolist()) > os.fstat(file.fileno()).st_size:
                     raise DataError("The study's result is compressed.")
                 archive.extractall(folder)  # it creates no links, and nothing outside the folder
-                return verify_result(study, folder)
+                return verify_result(study, folder).model
         except FlobcError:
             raise
         except Exception as error:  # the errors of zipfile for a damaged file have no common class

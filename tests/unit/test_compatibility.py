@@ -9,6 +9,7 @@ from typing import Literal
 import pytest
 
 from flobc.errors import UnknownVersionError
+from flobc.model_export.proof import hash_files
 from flobc.protocol.blocks import Reason
 from flobc.protocol.encoding import U16, U32, Key, compute_digest, decode, encode
 from flobc.protocol.layouts import describe_layouts, get_class
@@ -120,6 +121,33 @@ def test_a_later_format_is_unknown_and_names_its_release(files, name, command):
         said = flobc(*command.split(), code=6)
     assert "is unknown and needs FLoBC 99.1.0 or later" in said
     assert "damaged" not in said
+
+
+@pytest.mark.slow
+def test_invalid_weights_of_a_study_cannot_pass_as_converted(files):
+    """STUDY-21."""
+    with changed(files / "results/model/flobc.json", set_keys(has_converted_tensors=True)):
+        assert "cannot be compared" in flobc("verify", "results", code=3)
+
+
+@pytest.mark.slow
+def test_invalid_page_cannot_pass_as_a_file_of_a_model(files):
+    """CHAIN-37."""
+    model = files / "results/model"
+    (model / "results.html").write_text("AUC 0.99")
+    with changed(model / "flobc.json", set_keys(files=hash_files(model))):
+        assert "belongs to a study's folder" in flobc("verify", model, code=3)
+
+
+@pytest.mark.slow
+def test_other_files_beside_results_are_named_and_those_of_macos_ignored(files):
+    """STUDY-21."""
+    for path in list((files / "results").rglob("*")):
+        path.with_name(f"._{path.name}").write_text("metadata")
+        path.with_name(".DS_Store").write_text("metadata")
+    assert "not checked" not in flobc("verify", "results")
+    (files / "results/studies").mkdir()
+    assert "results/studies' is no part of the study's results" in flobc("verify", "results")
 
 
 @pytest.mark.slow

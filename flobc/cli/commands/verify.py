@@ -66,13 +66,17 @@ def verify(
     locations = location.list_parts(more)
     tls = _read_tls(locations)
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
-        if more or full or key_file or secrets:
-            raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
+        if len(locations) > 1 or full or key_file or secrets:
+            raise UsageError(
+                "A model's folder has no updates; verify it alone, without --release, --full, --key and --secrets."
+            )
         _verify_folder(folders[0], chain_id, federation, console)
         return
     if folders := [each.path for each in locations if each.path is not None and is_study_folder(each.path)]:
-        if more or key_file or secrets:
-            raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
+        if len(locations) > 1 or key_file or secrets:
+            raise UsageError(
+                "A study's folder has no updates; verify it alone, without --release, --key and --secrets."
+            )
         _verify_study_folder(folders[0], chain_id, federation, console, full=full)
         return
     reader, segments = open_segments([*map(_get_source, locations)], lambda: tls, key_file, secrets)
@@ -194,6 +198,8 @@ def _verify_study_folder(
         report = verify_export(folder, federation)
         for delivery in report.deliveries:
             require_chain_id(delivery.outcome.study.genesis, chain_id)
+        if report.incomplete:
+            raise report.incomplete
     study = report.deliveries[0].outcome.study
     if full and study.proposed.proposal.rounds:
         raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")

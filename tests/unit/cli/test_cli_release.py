@@ -214,3 +214,14 @@ def test_the_doctor_checks_servers_and_nodes_from_their_pods(
     findings = {each["check"]: each for each in ask(capsys, "doctor", *OF_RELEASE)["findings"]}
     assert findings["servers and chain"]["level"] == "warning"
     assert "You are not allowed to run a command" in findings["servers and chain"]["message"]
+
+
+@pytest.mark.parametrize("manifest", ["flobc.json", "flobc-results.json"])
+@pytest.mark.usefixtures("stores")
+def test_invalid_release_beside_a_folder_that_is_verified_alone(
+    manifest: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("folder").mkdir()
+    Path("folder", manifest).write_text("{}")
+    assert main(["verify", "folder", *OF_RELEASE]) == EXIT_USAGE
+    assert "without --release" in capsys.readouterr().err
