@@ -40,7 +40,7 @@ class DeliveryStatus(enum.Enum):
     """What became of a completely published update.
 
     - DECIDED: exactly one block decides it (ROUND-12).
-    - OVERTAKEN: a newer update of its trainer was used (ROUND-3).
+    - OVERTAKEN: another update of its trainer, from the same or a newer base, was used (ROUND-3).
     - LATE: it was published so late that a correct chain may leave it undecided (SYNC-11).
     - OPEN: it may still be decided.
     - LOST: none of the above applies, which is an error.
@@ -131,7 +131,7 @@ class DecisionLog:
         header = published.header
         if update in self._decided:
             return DeliveryStatus.DECIDED
-        if header.base_height < self._last_used.get(header.trainer, -1):
+        if header.base_height <= self._last_used.get(header.trainer, -1):
             return DeliveryStatus.OVERTAKEN
         if header.base_height > self.height or is_base_allowed(self.params, header.base_height, self.height):
             return DeliveryStatus.OPEN

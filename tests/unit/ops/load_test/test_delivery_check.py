@@ -55,6 +55,16 @@ def test_an_update_whose_trainer_was_faster() -> None:
     assert judge(chain, header) is DeliveryStatus.OVERTAKEN
 
 
+def test_a_second_update_from_a_used_base_is_not_lost_if_its_trainer_then_stops() -> None:
+    """ROUND-3."""
+    chain = build_chain()
+    chain.play_round(0, 2)
+    header = chain.update(2, base=0, k=1)
+    for _ in range(MAX_STALENESS + 1):
+        chain.play_round(0, 1)
+    assert judge(chain, header) is DeliveryStatus.OVERTAKEN
+
+
 @pytest.mark.parametrize(
     ("at_height", "status"),
     [
