@@ -625,6 +625,11 @@ spec:
         matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
     ports:
     - {port: 7000, protocol: TCP}
+  - to:
+    - podSelector:
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
+    ports:
+    - {port: 7000, protocol: TCP}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -640,6 +645,11 @@ spec:
   - from:
     - podSelector:
         matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
+    ports:
+    - {port: 7000, protocol: TCP}
+  - from:
+    - podSelector:
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
     ports:
     - {port: 7000, protocol: TCP}
   - from:

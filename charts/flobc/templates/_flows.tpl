@@ -34,6 +34,7 @@
 - {from: trainer, to: ledger, port: 7000}
 - {from: validator, to: kafka, port: 9092}
 - {from: validator, to: validator, port: 7000}
+- {from: validator, to: ledger, port: 7000} # for commands that need the pod's key, such as flobc ops reconfigure approve
 - {from: ledger, to: kafka, port: 9092}
 - {from: ledger, to: redis, port: 6379}
 - {from: ledger, to: validator, port: 7000}

@@ -38,7 +38,11 @@ _ETCD_PEER = "http://127.0.0.1:12380"
 _STARTED = ("etcd", "apiserver", "controllers", "scheduler", "containerd", "kubelet", "proxy", "names", "storage")
 # Pods reach pods and nothing beyond this machine. A Service's address of which the node does not know yet would else be
 # asked for outside, and where a stranger answers, a connection stays with the stranger.
-_FENCE = (("mangle", "FORWARD", "-s", PODS, "!", "-d", PODS, "-j", "DROP"),)
+# The second rule is for the tests themselves, which ask Services while kube-proxy replaces its rules.
+_FENCE = (
+    ("mangle", "FORWARD", "-s", PODS, "!", "-d", PODS, "-j", "DROP"),
+    ("filter", "OUTPUT", "-d", SERVICES, "-j", "REJECT"),
+)
 
 
 class Node:

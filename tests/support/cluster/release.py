@@ -166,8 +166,6 @@ class Release:
         """A ledger's address on this machine. **Raises** RuntimeError when no ledger's pod runs."""
         if self.cluster.node is not None:  # its Services are reachable from here, and a forwarded port is slow
             if not self._ledger_host:
-                if not self.list_ready("ledger"):  # until kube-proxy knows a new address, it leads out of this machine
-                    raise RuntimeError(f"no ledger of {self.release} is ready")
                 self._ledger_host = self.cluster.read(f"service/{self.name}-ledger", *self._in)["spec"]["clusterIP"]
             yield f"{self._ledger_host}:7000"
             return

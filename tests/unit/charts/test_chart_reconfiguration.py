@@ -102,6 +102,14 @@ def test_a_release_that_did_not_create_its_chain_checks_it_before_an_upgrade(tmp
     assert "nothing was changed. The chain in ConfigMap" in capsys.readouterr().err
 
 
+def test_an_upgrade_also_checks_the_images_beside_that_of_a_task() -> None:
+    """CHAIN-31: a task's image keeps its version when the chart's changes."""
+    values = {"image": {"tag": "9.0.0", "references": {"trainer": "task:1", "validator": "task:1"}}}
+    files = load_chart().render(values, name="r1", namespace="prod", is_upgrade=True)
+    _, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
+    assert [each["image"] for each in job["spec"]["template"]["spec"]["containers"]] == ["flobc-ledger:9.0.0"]
+
+
 def test_a_job_that_refuses_is_not_tried_again() -> None:
     """It ends with 2, and says what has to change."""
     jobs = [item for item in render({}) if item["kind"] == "Job"]
