@@ -20,6 +20,21 @@ metadata:
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
   annotations: {{- merge (dict "helm.sh/hook-weight" "-10") $hook | toYaml | nindent 4 }}
 automountServiceAccountToken: false
+{{- if .Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name | quote }}
+  labels: {{- include "flobc.labels" $ids | nindent 4 }}
+  annotations: {{- merge (dict "helm.sh/hook-weight" "-10") $hook | toYaml | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
+  policyTypes: [Ingress, Egress]
+  ingress: []
+  egress: []
+{{- end }}
 {{- range $index, $role := $roles }}
 ---
 # Fails before any pod changes if the new images cannot continue the chain.

@@ -12,6 +12,7 @@ NEEDED = {
     ("ledger", "kafka", 9092),
     ("ledger", "redis", 6379),
     ("ledger", "validator", 7000),
+    ("validator", "ledger", 7000),
     ("explorer", "ledger", 7000),
     ("archive", "kafka", 9092),
     ("archive", "ledger", 7000),

@@ -89,7 +89,7 @@ def test_a_release_that_did_not_create_its_chain_approves_nothing() -> None:
 def test_a_release_that_did_not_create_its_chain_checks_it_before_an_upgrade(tmp_path, capsys) -> None:
     """CHAIN-31."""
     files = load_chart().render(load_values("invited"), name="r1", namespace="prod", is_upgrade=True)
-    account, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
+    account, _, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
     pod = job["spec"]["template"]["spec"]
     assert pod["serviceAccountName"] == account["metadata"]["name"]
@@ -106,7 +106,7 @@ def test_an_upgrade_also_checks_the_images_beside_that_of_a_task() -> None:
     """CHAIN-31: a task's image keeps its version when the chart's changes."""
     values = {"image": {"tag": "9.0.0", "references": {"trainer": "task:1", "validator": "task:1"}}}
     files = load_chart().render(values, name="r1", namespace="prod", is_upgrade=True)
-    _, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
+    _, _, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
     assert [each["image"] for each in job["spec"]["template"]["spec"]["containers"]] == ["flobc-ledger:9.0.0"]
 
 
