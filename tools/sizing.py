@@ -241,8 +241,8 @@ HEAD = """# Sizing
 
 Use this page to plan the disks, memory and bandwidth of each role.
 
-`make docs` generates this page from the formulas in `tools/sizing.py`; do not edit it. Tests compare the stored and sent
-bytes with real chains and servers. The memory of processes is an estimate.
+`make docs` generates this page from the formulas in `tools/sizing.py`; do not edit it. Tests compare the stored and
+sent bytes with real chains and servers. The memory of processes is an estimate.
 
 Give each store **twice** the disk or memory in this table:
 then a store that has reached its bound never triggers the alert [StoreFillsSoon](runbooks/StoreFillsSoon.md). The chart
