@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import describe_site_table
-from flobc.analysis.site_table import SiteTotals
+from flobc.analysis.site_table import SiteTable, SiteTotals
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
 from flobc.chain.offchain_metadata import SiteNodes, load_sites
@@ -66,17 +66,15 @@ def verify(
     locations = location.list_parts(more)
     tls = _read_tls(locations)
     if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
-        if len(locations) > 1 or full or key_file or secrets:
-            raise UsageError(
-                "A model's folder has no updates; verify it alone, without --release, --full, --key and --secrets."
-            )
+        _require_alone(locations)
+        if full or key_file or secrets:
+            raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
         _verify_folder(folders[0], chain_id, federation, console)
         return
     if folders := [each.path for each in locations if each.path is not None and is_study_folder(each.path)]:
-        if len(locations) > 1 or key_file or secrets:
-            raise UsageError(
-                "A study's folder has no updates; verify it alone, without --release, --key and --secrets."
-            )
+        _require_alone(locations)
+        if key_file or secrets:
+            raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
         _verify_study_folder(folders[0], chain_id, federation, console, full=full)
         return
     reader, segments = open_segments([*map(_get_source, locations)], lambda: tls, key_file, secrets)
@@ -102,13 +100,24 @@ def verify(
         for warning in report.warnings:
             console.warn(warning)
         _require_complete(report, study)
+    if study is not None and chain_id is None and federation is None:
+        console.warn(_ask_for_id("federation", "--federation"))
+    _print_report(report, study, table, console, full=full)
+
+
+def _require_alone(locations: Sequence[ChainLocation]) -> None:
+    if len(locations) > 1:
+        raise UsageError("The folder of a model or study is no part of a chain; verify it alone, without --release.")
+
+
+def _print_report(
+    report: VerifyReport, study: StartedStudy | None, table: SiteTable | None, console: Console, *, full: bool
+) -> None:
     data = _describe_report(report)
     shown = list(show_report(report, full=full))
     if study is not None:
         data["study"] = describe_study(study)
         shown += show_study(study)
-        if chain_id is None and federation is None:
-            console.warn(_ask_for_id("federation", "--federation"))
     console.answer({**data, "site_table": describe_site_table(table)}, shown)
     if not console.json:
         print_site_table(table)
