@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import enum
+import logging
 import math
 import threading
 import time
@@ -19,6 +20,7 @@ from flobc.errors import FlobcError, TransientError, VerificationError
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Block, Closing, compute_header_digest
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import short_id
 from flobc.protocol.messages import (
     Presence,
     UpdateChunk,
@@ -29,6 +31,8 @@ from flobc.protocol.messages import (
     verify_message,
 )
 from flobc.protocol.sync_schemes import is_base_allowed
+
+logger = logging.getLogger(__name__)
 
 WHOLE_ROUNDS = 3
 """An update was published in time if at least this many rounds were left before it became too old."""
@@ -191,10 +195,19 @@ class DeliveryCheck:
             raise self._failure
 
     def count_statuses(self, book: DecisionLog) -> Counter[DeliveryStatus]:
-        """Return, for each status, the number of completely published updates."""
+        """Return, for each status, the number of completely published updates. Log each lost one."""
         with self._lock:
             whole = [(update, each) for update, each in self._updates.items() if each.at_height is not None]
-        return Counter(book.judge(update, each) for update, each in whole)
+        judged = [(book.judge(update, each), each) for update, each in whole]
+        for lost in (each for status, each in judged if status is DeliveryStatus.LOST):
+            logger.warning(
+                "No block decides update %d of trainer %s from base %d, which Kafka had at height %s.",
+                lost.header.k,
+                short_id(lost.header.trainer),
+                lost.header.base_height,
+                lost.at_height,
+            )
+        return Counter(status for status, _ in judged)
 
     def note(self, values: Iterable[bytes]) -> None:
         """Add records of the topic. Unknown records are ignored."""

@@ -48,7 +48,7 @@ class Counting:
         actual = self._read()
         print(f"\n  {what}: {json.dumps(actual)}", end="", flush=True)
         assert actual["updates"] > 0
-        assert actual.get("lost", 0) == 0, actual
+        assert actual.get("lost", 0) == 0, self._release.describe() + self._release.kubectl("logs", NAME, "--tail=20")
         return actual
 
     def _read(self) -> dict[str, Any]:

@@ -185,3 +185,14 @@ def test_a_topic_that_cannot_be_read_in_time_is_said() -> None:
             delivery.catch_up(0.05)
         broker.set_away(False)
     assert delivery.count_statuses(build_book(chain)) == {}
+
+
+def test_a_lost_update_is_named(caplog: pytest.LogCaptureFixture) -> None:
+    chain = build_chain()
+    header = chain.update(2)
+    for _ in range(MAX_STALENESS + 1):
+        chain.play_round(0, 1)
+    delivery = DeliveryCheck(MemoryBroker().open("updates"), lambda: 1, from_start=True)
+    delivery.note([encode_record(header), encode_record(UpdateChunk(compute_update_id(header), 0, (), b"x"))])
+    assert delivery.count_statuses(build_book(chain)) == {DeliveryStatus.LOST: 1}
+    assert f"trainer {header.trainer.hex()[:8]} from base 0, which Kafka had at height 1" in caplog.text
