@@ -51,10 +51,10 @@ class _Ignored:
 
 @dataclass(frozen=True)
 class ExportReport:
-    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about its files.
+    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the page.
 
     ``release`` is the one that the folder names as its writer. With ``incomplete``, nothing proves the files of a
-    model, and a caller that vouches for them must raise it.
+    model, and a caller that vouches for them must raise it. ``other_files`` are no part of the results.
     """
 
     deliveries: tuple[Delivery, ...]
@@ -62,6 +62,7 @@ class ExportReport:
     unchecked: tuple[str, ...]
     release: str | None
     incomplete: IncompleteError | None
+    other_files: tuple[Path, ...]
 
 
 def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
@@ -117,9 +118,9 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
         deliveries = tuple(fold.deliveries[0] for fold in folds)
         results = build_series_results(deliveries)
         unchecked = (*check_results(results, folder, version), *(each for fold in folds for each in fold.unchecked))
-        unchecked += _name_other_files(folder, FOLDS)
+        others = (*_list_other_files(folder, FOLDS), *(each for fold in folds for each in fold.other_files))
         incomplete = next((fold.incomplete for fold in folds if fold.incomplete), None)
-        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete)
+        return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete, others)
     except VersionError:
         raise
     except (UsageError, OSError) as error:
@@ -172,16 +173,14 @@ def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
     delivery = read_delivery(outcome, folder / CHAIN if has_chain else None)
     results = build_results(delivery)
     unchecked = tuple(check_results(results, folder, version))
-    unchecked += _name_other_files(folder, STUDY, MODEL, CHAIN, _IGNORED, *_FOLDERS)
-    return ExportReport((delivery,), results, unchecked, release, incomplete)
+    others = _list_other_files(folder, STUDY, MODEL, CHAIN, _IGNORED, *_FOLDERS)
+    return ExportReport((delivery,), results, unchecked, release, incomplete, others)
 
 
-def _name_other_files(folder: Path, *checked: str) -> tuple[str, ...]:
-    """Return a sentence about each file or folder that a reader could mistake for a verified one."""
-    others = (
-        path for path in sorted(folder.glob("[!.]*")) if path.name not in (PAGE, TABLES, RESULTS_MANIFEST, *checked)
-    )
-    return tuple(f"{str(path)!r} is no part of the study's results, and was not checked." for path in others)
+def _list_other_files(folder: Path, *checked: str) -> tuple[Path, ...]:
+    """Return the files and folders that a reader could mistake for verified ones."""
+    known = (PAGE, TABLES, RESULTS_MANIFEST, *checked)
+    return tuple(path for path in sorted(folder.glob("[!.]*")) if path.name not in known)
 
 
 def _format_record(cls: type[Report | Status | Stop], record: BoardRecord) -> bytes:

@@ -147,7 +147,9 @@ def test_other_files_beside_results_are_named_and_those_of_macos_ignored(files):
         path.with_name(".DS_Store").write_text("metadata")
     assert "not checked" not in flobc("verify", "results")
     (files / "results/studies").mkdir()
-    assert "results/studies' is no part of the study's results" in flobc("verify", "results")
+    said = flobc("verify", "results")
+    assert "results/studies' is no part of the study's results" in said
+    assert "page and tables follow from these reports" in said
 
 
 @pytest.mark.slow
