@@ -125,7 +125,7 @@ class SiteState:
     Attributes:
         key: Its public key.
         approved: The approvals that wait for their check or their turn.
-        pauses: By data set, the study whose check or loss has ended its standing consent. See ``find_pause``.
+        pauses: By data set, the unfit or forgotten study that has ended its standing consent. See ``find_pause``.
     """
 
     FORMAT: ClassVar[str] = "flobc-site"
