@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
@@ -17,7 +18,8 @@ from tests.support.cluster.release import CHART, PATIENCE_S, Release
 
 pytest.importorskip("matplotlib", reason="a report needs matplotlib")
 
-NAMESPACE = "flobc-load"
+NAMESPACES = (f"flobc-load-{number}" for number in itertools.count())
+"""One for each test, because a deleted namespace keeps its release for a while."""
 BEFORE = 1
 PLAN = f"""\
 name: Up and down on a cluster
@@ -62,18 +64,19 @@ JOINING_BLOCKS = 3
 
 @pytest.fixture
 def release(request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
-    lab = Release(cluster, NAMESPACE, "lab")
+    lab = Release(cluster, next(NAMESPACES), "lab")
     lab.install(tmp_path, getattr(request, "param", VALUES))
     lab.wait_until("the first block", lambda: lab.read_height() >= 1)
     yield lab
-    cluster.delete_namespace(NAMESPACE)
+    cluster.delete_namespace(lab.namespace)
 
 
 def run_plan(release: Release, text: str, out: Path, *options: str) -> list[dict[str, Any]]:
     """Run a load test, check that it looked for lost updates (ROUND-12), and return its measurements."""
     plan = out.with_suffix(".yaml")
     plan.write_text(text)
-    where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
+    where = ["--release", release.release, "--namespace", release.namespace]
+    where += ["--kubeconfig", str(release.cluster.kubeconfig)]
     assert main(["ops", "load-test", str(plan), "--out", str(out), *where, *options]) == 0
     steps = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
     for each in steps:
