@@ -217,7 +217,7 @@ class LearningEngine:
     def _load_model(self, digest: bytes) -> Vector:
         model = self._models.get(digest)
         if model is None:
-            raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; rebuild it from the payloads.")
+            raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; nodes keep only the newest models.")
         return model
 
     def _load_optimizer_vector(self, digest: bytes) -> Vector:

@@ -239,6 +239,7 @@ class ValidatorNode:
         if not self._busy.isdisjoint(keys):
             return
         kind = str(keys[0][0])
+        height = self._state.height
         self._busy.update(keys)
         self._running[kind] += 1
 
@@ -251,11 +252,15 @@ class ValidatorNode:
         def finish(result: T | FlobcError) -> None:
             self._running[kind] -= 1
             self._release(keys)
-            if isinstance(result, FlobcError):
-                logger.warning("%s", result)
-                self._put_off(*keys)
-            else:
+            if not isinstance(result, FlobcError):
                 done(result)
+                return
+            if isinstance(result, NotFoundError) and self._state.height > height:
+                # Normal after a restart, because all nodes delete what a past round needed.
+                logger.info("could not %s before block %d was certified: %s", kind, height + 1, result)
+            else:
+                logger.warning("%s", result)
+            self._put_off(*keys)
 
         virtual_ms = self._durations.draw(duration_ms, self._key.hex(), *keys[0])
         self._clock.submit(kind, attempt, virtual_ms, finish)
