@@ -104,7 +104,7 @@ def decode_block(data: bytes, name: object, layout: type[Block] = Block) -> Bloc
     try:
         return decode(layout, data)
     except RemoteProtocolError as error:
-        raise DataError(f"The block file {name} is damaged ({error}); rebuild it from the log.") from error
+        raise DataError(f"The block file {name} is damaged ({error}); replace it with an intact copy.") from error
 
 
 def encode_model(model: Vector) -> memoryview:
@@ -122,7 +122,7 @@ def decode_model(data: bytes, name: object) -> Vector:
 
 def _require_whole_numbers(size_bytes: int, name: object) -> None:
     if size_bytes % 4:
-        raise DataError(f"The model file {name} ends in the middle of a number; rebuild it from the payloads.")
+        raise DataError(f"The model file {name} ends in the middle of a number; replace it with an intact copy.")
 
 
 def _read_header(file: IO[bytes], name: object, update: bytes | None = None) -> UpdateHeader:

@@ -197,7 +197,7 @@ class ChainReader(ABC):
         """Return the unchecked block at this height. **Raises** DataError if it is not stored."""
         block = self.block(height)
         if block is None:
-            raise DataError(f"Block {height} is missing in {self.name}; rebuild it from the log.")
+            raise DataError(f"Block {height} is missing in {self.name}; use another ledger or copy of the chain.")
         return block
 
     def reopen(self) -> ChainReader:
