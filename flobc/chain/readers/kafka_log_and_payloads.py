@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from flobc.errors import TransientError
 from flobc.node.payload_transfer import Assembler
@@ -33,6 +33,9 @@ class TopicPayloads:
     The first access reads the whole topic and builds an index of the offsets of each update's header. Reading a payload
     then starts there. Anyone may copy a header to another partition without its chunks, so the index has one offset per
     partition and needs about 300 bytes per update.
+
+    One read returns hundreds of small updates, and the next blocks need just those. So the last batch of each partition
+    stays in memory, and is searched before the topic.
     """
 
     def __init__(self, open_topic: Callable[[], ReadableTopic]) -> None:
@@ -40,6 +43,7 @@ class TopicPayloads:
         self._topic: ReadableTopic | None = None
         self._ends: dict[int, int] = {}
         self._places: dict[bytes, dict[int, int]] = {}
+        self._batches: dict[int, list[Entry]] = {}
 
     def get(self, update: bytes) -> Payload | None:
         """Return a payload whose chunks match the header's root, or None. **Raises** TransientError, DataError."""
@@ -48,7 +52,9 @@ class TopicPayloads:
             self._ends = dict(self._topic.ends())
             self._find_headers(self._topic)
         places = self._places.get(update)
-        return None if places is None else self._read_payload(self._topic, update, places)
+        if places is None:
+            return None
+        return _assemble(update, self._read_batches(places)) or _assemble(update, self._read_from(self._topic, places))
 
     def close(self) -> None:
         """Close the connection."""
@@ -62,29 +68,38 @@ class TopicPayloads:
             if isinstance(record, UpdateHeader):
                 self._places.setdefault(compute_update_id(record), {}).setdefault(entry.partition, entry.offset)
 
-    def _read_payload(self, topic: ReadableTopic, update: bytes, places: dict[int, int]) -> Payload | None:
-        starts = topic.starts()
-        places = {partition: offset for partition, offset in places.items() if offset >= starts[partition]}
-        if not places:
-            return None  # Kafka has deleted the header in the meantime
-        positions = self._ends | places
+    def _read_batches(self, places: dict[int, int]) -> Iterator[Entry]:
+        for partition, offset in places.items():
+            if (batch := self._batches[partition])[0].offset <= offset:
+                yield from (entry for entry in batch if entry.offset >= offset)
+
+    def _read_from(self, topic: ReadableTopic, places: dict[int, int]) -> Iterator[Entry]:
+        starts = topic.starts()  # Kafka may have deleted the header in the meantime
+        positions = self._ends | {number: offset for number, offset in places.items() if offset >= starts[number]}
         topic.seek(positions)
-        assembler = Assembler(lambda header: compute_update_id(header) == update)
-        for entry in self._read_until_ends(topic, positions):
-            record = read_record(entry.value) if entry.partition in places else None
-            payload = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
-            if payload is not None:
-                return payload
-        return None
+        return self._read_until_ends(topic, positions)
 
     def _read_until_ends(self, topic: ReadableTopic, positions: dict[int, int]) -> Iterator[Entry]:
         missing = {number for number, end in self._ends.items() if positions[number] < end}
         while missing:
+            batches: dict[int, list[Entry]] = {}
             for entry in _read(topic, f"{len(missing)} partitions"):
                 if entry.offset < self._ends[entry.partition]:
-                    yield entry
+                    batches.setdefault(entry.partition, []).append(entry)
                 if entry.offset + 1 >= self._ends[entry.partition]:
                     missing.discard(entry.partition)
+            self._batches |= batches
+            for batch in batches.values():
+                yield from batch
+
+
+def _assemble(update: bytes, entries: Iterable[Entry]) -> Payload | None:
+    assembler = Assembler(lambda header: compute_update_id(header) == update)
+    for entry in entries:
+        record = read_record(entry.value)
+        if isinstance(record, UpdateHeader | UpdateChunk) and (payload := assembler.take(record)):
+            return payload
+    return None
 
 
 def _read(topic: ReadableTopic, where: str) -> list[Entry]:
