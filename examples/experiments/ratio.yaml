@@ -14,6 +14,9 @@ notes:
     pass. Scoring an update takes 0.05 ms per example. The paper's model needs these times on one core of a server. A round
     lasts until the slowest trainer has finished and the validators have scored all updates. With many trainers, each of them
     has little to train, but the few validators have many updates to score.
+  - >
+    Once the model stops improving, the paper's rule may reject all updates for several rounds. Further rounds then last
+    until their timeout of 60 s. This lengthens the virtual time in all, but not the time to the target.
   - The published study ran all nodes on one host. So its best ratio also depends on how they shared the processor.
   - The model is a perceptron with one hidden layer (101,770 parameters), so that all seeds take only minutes.
 simulation:
