@@ -387,7 +387,7 @@ class TrainerService:
             host.get_block,
         )
         for payload in spooled:
-            self._send(payload)
+            self._store_and_send(payload)
 
     @contextlib.contextmanager
     def trace_training(self, duty: Train) -> Iterator[None]:
@@ -403,16 +403,19 @@ class TrainerService:
         self._participation.on_trained()
         self._training.end(update=compute_update_id(payload.header).hex(), trainer=self.key.hex())
 
-        self._store(payload, trace)
+        self._store_and_send(payload, trace)
 
-    def _store(self, payload: Payload, trace: str) -> None:
-        """Store an update and send it. If the disk is full, try again while the update is useful."""
+    def _store_and_send(self, payload: Payload, trace: str = "") -> None:
+        """Store an update and send it. If the disk is full, try again while the update is useful.
+
+        Updates from the spool take this way too, because the header of the newest one may not be stored yet.
+        """
 
         def finish(is_stored: bool) -> None:
             if is_stored:
                 self._send(payload, trace)
             elif self._is_of_use(payload.header):
-                self._loop.scheduler.call_later(RETRY_MS, lambda: self._store(payload, trace))
+                self._loop.scheduler.call_later(RETRY_MS, lambda: self._store_and_send(payload, trace))
 
         self._loop.scheduler.submit("spool", lambda: self._keep.store(payload), 0, finish)
 
@@ -452,7 +455,7 @@ class TrainerService:
                 continue
             payload = self._keep.spool.get(update)
             if payload is not None:
-                self._send(payload)
+                self._store_and_send(payload)
 
     def send_request(self, record: bytes, request: Join | MaskingKey, height: int) -> None:
         """Publish a request to join or a masking key, and repeat it while the newest block is at ``height``."""
@@ -469,7 +472,7 @@ class TrainerService:
             logger.info("asked to join")
         self._host.sender.send(Upload(self.key, [record]), repeat)
 
-    def _send(self, payload: Payload, trace: str = "") -> None:
+    def _send(self, payload: Payload, trace: str) -> None:
         """Send an update, with retries while it is useful.
 
         ``trace`` is the trace of the update's training, or "" after a restart.

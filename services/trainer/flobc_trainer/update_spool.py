@@ -45,10 +45,14 @@ class TrainerStorage:
     residuals: ModelStore | None = None
 
     def store(self, payload: Payload) -> bool:
-        """Store an update before it is sent. Return False if the disk does not take it."""
+        """Store an update before it is sent, or finish storing it. Return False if the disk does not take it."""
+        update = compute_update_id(payload.header)
         try:
+            # The header comes last. If a crash left only the header, the trainer could neither send this update nor
+            # sign another one (ROUND-2).
+            if self.spool.get(update) is None:
+                self.spool.put(update, payload)
             self.signed.save(payload.header)
-            self.spool.put(compute_update_id(payload.header), payload)
         except OSError as error:
             base = payload.header.base_height
             logger.error("Cannot store an update from base %d (%s), so it is not sent; free disk space.", base, error)
@@ -62,7 +66,8 @@ def open_storage(settings: TrainerSettings, chain: bytes, identity: Identity, in
     (settings.data / name).mkdir(parents=True, exist_ok=True)
     signed = FileLastHeader(settings.data / _SIGNED, chain, identity.public_key)
     residuals = settings.data / "residuals" / identity.public_key.hex()[:16]
-    remove_unfinished(residuals)
+    for directory in (settings.data / name, residuals):
+        remove_unfinished(directory)
     # A power failure can only leave an older residual in a reused file, which is no worse than losing it.
     store = _CachedResiduals if settings.trainers_per_process == 1 else FileModels
     return TrainerStorage(FilePayloads(settings.data / name), signed, store(residuals, flush=False))

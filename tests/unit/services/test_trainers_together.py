@@ -10,9 +10,12 @@ import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import RemoteProtocolError
 from flobc.node.chain_followers import LightFollower
 from flobc.protocol.messages import Status, UpdateHeader, decode_record
@@ -129,6 +132,25 @@ def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation
     simulation.stop_trainers(0)
     restart_trainers(simulation, two, has_volume=has_volume)
     simulation.start_trainer(2)
+    simulation.wait_for_height(2)
+    require_no_conflict(simulation)
+
+
+@pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS)], indirect=True)
+@pytest.mark.parametrize("write", [(FilePayloads, "put"), (FileLastHeader, "save")], ids=["update", "header"])
+def test_a_trainer_that_ends_while_it_stores_an_update_still_delivers_one_in_that_round(
+    simulation: ServiceSimulation, write: tuple[type, str]
+) -> None:
+    """ROUND-2. The stored header must cover all that is sent, because a site charges its privacy budget by it."""
+    with mock.patch.object(*write, side_effect=OSError) as failing:
+        simulation.start_trainer(0)
+        wait_until(lambda: failing.called, "the failed write")
+        simulation.stop_trainers(0)
+    assert list_headers(simulation) == []
+    restart_trainers(simulation, (0,), has_volume=True)
+    wait_until(lambda: bool(list_headers(simulation)), "an update")
+    assert set(list_headers(simulation)) == {simulation.open_storage(0).signed.load()}
+    simulation.start_trainers(TRAINERS[1:])
     simulation.wait_for_height(2)
     require_no_conflict(simulation)
 
