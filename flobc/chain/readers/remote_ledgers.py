@@ -325,7 +325,7 @@ class RemoteReader(LedgerReader):
         genesis: Genesis | None = None,
     ) -> None:
         super().__init__(addresses, tls, genesis)
-        quick = replace(kafka, fetch_wait_s=0.01)  # each payload needs a seek
+        quick = replace(kafka, fetch_wait_s=0.01)  # a seek waits for the fetch that is under way
         self._topic_payloads = TopicPayloads(lambda: KafkaTopic(quick, get_topic_names(self.genesis)[1], forgets=True))
         self._kafka = kafka
         self._log_id: bytes | None = None
