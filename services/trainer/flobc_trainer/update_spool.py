@@ -128,7 +128,10 @@ def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topi
 
     def read_back() -> None:
         for trainer, header in find_last_headers(updates, chain, lost, loop.stopping).items():
-            logger.info("recovered the last signed update, from base %d", header.base_height)
+            logger.info(
+                "recovered the header of its update from base %d; if the rest was lost, this trainer misses that round",
+                header.base_height,
+            )
             lost[trainer].save(header)
 
     return not lost or loop.wait_for("Kafka", read_back)
