@@ -379,18 +379,29 @@ def test_a_slow_follower_holds_no_queue(stores: ServedChain) -> None:
 
 
 def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
-    name = stores.genesis.initial_model
-    with serve(stores) as (server, target), proxy_for(target, hold_after=SIZE) as proxy:
-        client = LedgerClient([proxy.address], timeouts=PATIENCE)
-        with ThreadPoolExecutor(2) as executor:
-            actual = executor.submit(client.get_model, name)
-            assert proxy.held.wait(PATIENCE_S)
+    states: Any = Flaky(stores.states)
+    models: Any = Flaky(stores.models)
+    states.gate.clear()
+    models.gate.clear()
+    server = LedgerServer(stores.genesis, stores.blocks, states, models)
+    address = server.start("127.0.0.1:0")
+    client = LedgerClient([address], timeouts=PATIENCE)
+    with ThreadPoolExecutor(3) as executor:
+        try:
+            # gRPC closes a connection when its last call has written, which can lose what the client has not read yet
+            # (findings/grpc-graceful-stop-cuts-slow-readers.sh). So another call keeps the connection open.
+            executor.submit(client.get_state, stores.chain.state.head.header.state)
+            actual = executor.submit(client.get_model, stores.genesis.initial_model)
+            wait_until(lambda: states.called.is_set() and models.called.is_set())
             stopped = executor.submit(server.stop, PATIENCE_S)
-            wait_until(lambda: not is_serving(target))
-            proxy.release()
+            wait_until(lambda: not is_serving(address))
+            models.gate.set()
             np.testing.assert_array_equal(actual.result(PATIENCE_S), build_model(0))  # type: ignore[arg-type]
-            stopped.result(PATIENCE_S)
-        client.close()
+        finally:
+            models.gate.set()
+            states.gate.set()
+            client.close()
+        stopped.result(PATIENCE_S)
 
 
 def is_serving(address: str) -> bool:

@@ -87,11 +87,12 @@ class ServedChain:
 
 
 class Flaky:
-    """A store whose calls raise while ``error`` is set and wait while ``gate`` is clear."""
+    """A store whose calls raise while ``error`` is set and wait while ``gate`` is clear. Each sets ``called``."""
 
     def __init__(self, store: Any) -> None:
         self.store = store
         self.error: Exception | None = None
+        self.called = threading.Event()
         self.gate = threading.Event()
         self.gate.set()
 
@@ -105,6 +106,7 @@ class Flaky:
         return self.store.get(key)
 
     def _pass(self) -> None:
+        self.called.set()
         self.gate.wait()
         if self.error is not None:
             raise self.error

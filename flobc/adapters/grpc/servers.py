@@ -62,7 +62,10 @@ class ServiceServer:
         return bound_port
 
     def stop(self, grace_s: float) -> None:
-        """Report NOT_SERVING, and wait up to ``grace_s`` for running calls before ending them. No-op if stopped."""
+        """Report NOT_SERVING, and wait up to ``grace_s`` for running calls before ending them. No-op if stopped.
+
+        gRPC does not wait until a client has read the last bytes. A slow one gets them from the next server.
+        """
         if self._thread is None or self._loop is None:
             return
         asyncio.run_coroutine_threadsafe(self._shut_down(grace_s), self._loop).result()
