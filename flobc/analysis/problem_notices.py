@@ -38,14 +38,14 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 
-Kind = Literal["left_out", "small_share", "large_claim", "backstop", "site_data", "absent"]
+Kind = Literal["left_out", "small_share", "large_claim", "backstop", "no_progress", "site_data", "absent"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
 MAX_SHOWN = 5
 _MAX_READ = 1000
 """Blocks that are read at once for the table of sites, so that a command answers soon on a chain without an end."""
 _LEAST_PROGRESS = 0.05
-"""A backstop means convergence if the model beats a constant answer by this part. Weak predictors reach a tenth."""
+"""A loss is clearly below another from this part on. Weak predictors beat a constant answer by a tenth."""
 _LARGE_CLAIM = 2.5
 """Times the size that counts. With 2, 3 of 10 honest runs under dirichlet:0.5 with ten classes would get a notice.
 
@@ -112,6 +112,7 @@ _ADVICE = {
     "claim": "Check the size of {} and agree on it, because such a large claim counts only in part.",
     "trust": "Check the data of {}, whose updates get little weight.",
     "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
+    "high_loss": "Check the learning rate, the data and the trainers, because the model does not learn.",
     "masked_steps": "Check the data and the code at every site, because the chain refuses most sums of masked updates.",
     "masking_keys": "Find the trainer or validator that keeps starting again, because it costs the chain its rounds.",
     "misfit": "Check the codes, units and labels of {}, whose data the model does not fit.",
@@ -132,9 +133,10 @@ class BlockSymptoms:
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
     with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
-    block. ``has_backstop``: whether the step was shortened although the model has learnt little. ``large_claims``:
-    the claimed numbers of examples that are far above what counts. ``losses``: those of the parent's model.
-    ``masked_stall``: the cause for which a round with secure aggregation left the model as it was.
+    block. ``has_backstop``: whether the step was shortened. ``large_claims``: the claimed numbers of examples that are
+    far above what counts. ``losses``: those of the parent's model. ``masked_stall``: the cause for which a round with
+    secure aggregation left the model as it was. ``has_learnt``: false if most validators measured that the parent's
+    model is not clearly better than a constant answer.
     """
 
     height: int
@@ -147,6 +149,7 @@ class BlockSymptoms:
     large_claims: Mapping[bytes, int] = field(default_factory=dict)
     losses: Losses | None = None
     masked_stall: str | None = None
+    has_learnt: bool = True
 
 
 @dataclass(frozen=True)
@@ -216,7 +219,7 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     small = _find_small_shares(params.weights, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
     # A plain step is what FedAvg would take.
-    has_backstop = block.header.backstop > Backstop.PLAIN_STEP and not _has_learnt(block)
+    has_backstop = block.header.backstop > Backstop.PLAIN_STEP
     opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
     is_scored = bool(body.passes)
     large_claims = {
@@ -224,10 +227,18 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         for item, size, counted in _list_sizes(params.weights, block)
         if params.weights.weight_by == "examples" and size > _LARGE_CLAIM * counted
     }
-    masked_stall = _explain_masked_stall(block)
-    losses = read_losses(block)
     return BlockSymptoms(
-        block.height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, masked_stall
+        block.height,
+        is_scored,
+        has_backstop,
+        left_out,
+        small,
+        served,
+        opposed,
+        large_claims,
+        read_losses(block),
+        _explain_masked_stall(block),
+        _has_learnt(block),
     )
 
 
@@ -246,7 +257,11 @@ def _has_learnt(block: Block) -> bool:
     """Return whether at least half of the validators find the parent's model better than a constant answer."""
     measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
     losses = [(read_loss(own.constant), read_loss(own.parent)) for own in measured]
-    return 2 * sum(constant - loss >= _LEAST_PROGRESS * abs(constant) for constant, loss in losses) >= len(losses)
+    return 2 * sum(_is_clearly_below(loss, constant) for constant, loss in losses) >= len(losses)
+
+
+def _is_clearly_below(loss: float, other: float) -> bool:
+    return other - loss >= _LEAST_PROGRESS * abs(other)
 
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
@@ -254,18 +269,28 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     mappings = (signs.left_out, signs.small, signs.large_claims)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    flags = [signs.is_scored, signs.has_backstop, signs.masked_stall]
+    flags = [signs.is_scored, signs.has_backstop, signs.masked_stall, signs.has_learnt]
     return json.dumps([signs.height, *flags, values, keys, signs.losses])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, masked_stall, values, keys, losses = json.loads(text)
+    height, is_scored, has_backstop, masked_stall, has_learnt, values, keys, losses = json.loads(text)
     left_out, small, large_claims = ({bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values)
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
     losses = losses and Losses(*losses)
     return BlockSymptoms(
-        height, is_scored, has_backstop, left_out, small, served, opposed, large_claims, losses, masked_stall
+        height,
+        is_scored,
+        has_backstop,
+        left_out,
+        small,
+        served,
+        opposed,
+        large_claims,
+        losses,
+        masked_stall,
+        has_learnt,
     )
 
 
@@ -329,7 +354,8 @@ def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> li
     }
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
-    return (_find_masked_stalls(recent) or _find_backstop(recent)) + of_sites + others + _find_large_claims(recent)
+    of_chain = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
+    return of_chain + of_sites + others + _find_large_claims(recent)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -361,7 +387,7 @@ def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     scored = [signs for signs in recent if signs.is_scored]
-    stopped = sum(signs.has_backstop for signs in scored)
+    stopped = sum(signs.has_backstop and not signs.has_learnt for signs in scored)
     if not is_repeated(stopped, len(scored)):
         return []
     sentences = (
@@ -370,6 +396,23 @@ def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
         "whether the inputs can predict the labels. Otherwise, some trainers may be hiding harm from the scores."
     )
     return [Notice("backstop", "regression", (), sentences)]
+
+
+def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    """This needs a whole window, because a healthy training can start with a few rounds in which nothing improves."""
+    scored = [signs for signs in recent if signs.is_scored]
+    losses = [signs.losses.median for signs in scored if signs.losses is not None]
+    if len(recent) < WINDOW or not is_repeated(len(losses), WINDOW):
+        return []
+    if any(signs.has_learnt for signs in scored) or _is_clearly_below(losses[-1], losses[0]):
+        return []
+    sentences = (
+        f"The model does not learn: in the last {WINDOW} rounds, the validators' loss went from {losses[0]:.4f} to "
+        f"{losses[-1]:.4f}, and was never clearly below that of an untrained model. Check --learning-rate, whether the "
+        "inputs can predict the labels, and whether the model overfits. Otherwise, some trainers may be hiding harm "
+        "from the scores."
+    )
+    return [Notice("no_progress", "high_loss", (), sentences)]
 
 
 def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:

@@ -190,7 +190,7 @@ NOTICES = Row(
         "Backstop",
         "Blocks with a shorter step or none, because a full step raised the loss. Rare until the model converges.",
         Query(chain_max(increase("flobc_backstops_total"), "level"), "{{level}}"),
-        Query(chain_max(pick("flobc_notices", 'kind="backstop"')), "1 if repeated without progress"),
+        Query(chain_max(pick("flobc_notices", 'kind=~"backstop|no_progress"')), "1 if the model does not learn"),
     ),
 )
 TRUST = Row(

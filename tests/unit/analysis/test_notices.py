@@ -21,6 +21,7 @@ from flobc.analysis.problem_notices import (
     NoticeWatch,
     decode_symptoms,
     encode_symptoms,
+    find_notices,
     list_advice,
     list_sentences,
     read_notices,
@@ -33,6 +34,8 @@ from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.params import set_sizes
 from flobc.protocol.roles.light_client import LightClient
@@ -139,6 +142,39 @@ def test_a_repeated_backstop_is_told_only_without_progress_and_blames_no_trainer
     assert find(honest, stop, blocks=4) == []
     (sentence,) = list_sentences(find(honest, stall, blocks=4), Annotations())
     assert "cancelled the step in 4 of the last 6 rounds" in sentence
+
+
+@pytest.mark.parametrize(
+    ("losses", "is_told"),
+    [
+        pytest.param([0.98, 1.07, 1.04, 1.03, 1.03, 1.03, 1.04, 1.05, 1.07, 1.05], True, id="held back by attackers"),
+        pytest.param([0.98] * WINDOW, True, id="held just below a constant answer"),
+        pytest.param([1.0] * (WINDOW - 1), False, id="too early to tell"),
+        pytest.param([0.98] * (WINDOW - 1) + [0.94], False, id="a late start"),
+        pytest.param([3 - step / 10 for step in range(WINDOW)], False, id="falling from a poor first model"),
+        pytest.param([0.9] * WINDOW, False, id="converged"),
+    ],
+)
+def test_a_loss_that_stays_high_is_told_without_a_backstop(
+    honest: RunResult, losses: list[float], is_told: bool
+) -> None:
+    """A constant answer has the loss 1. One validator lies that the model is excellent."""
+    block, params = honest.blocks[0], honest.state.params
+    (done,) = block.body.passes
+    recent = []
+    for height, loss in enumerate(losses, 1):
+        measured = {
+            key: dataclasses.replace(own, parent=encode_loss(loss if place else -100), constant=encode_loss(1))
+            for place, (key, own) in enumerate(done.measurements.items())
+        }
+        body = dataclasses.replace(block.body, passes=(dataclasses.replace(done, measurements=measured),))
+        header = dataclasses.replace(block.header, height=height, loss=round(loss * SCORE_ONE))
+        signs = read_symptoms(params, dataclasses.replace(block, header=header, body=body))
+        recent.append(decode_symptoms(encode_symptoms(signs)))
+    notices = find_notices(recent, None)
+    assert [(notice.kind, notice.parties) for notice in notices] == [("no_progress", ())] * is_told
+    for advice in list_advice(notices, Annotations()):
+        assert f"from {losses[0]:.4f} to {losses[-1]:.4f}" in advice.evidence[0]
 
 
 def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) -> None:
