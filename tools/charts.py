@@ -3,6 +3,7 @@
 - Each key's comment and default in values.yaml are copied to values.schema.json and to the table of README.md.
 - The definitions ``generated.*`` of values.schema.json are made from the programs' declarations. The rest of that file
   is written by hand.
+- The helpers that both charts use are copied to the site chart, so that each chart is complete without the other.
 - charts/flobc is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm.
   So a change of the chart shows its effects in a review.
 
@@ -26,6 +27,7 @@ CHART = ROOT / "charts" / "flobc"
 SITE_CHART = ROOT / "charts" / "flobc-site"
 README = CHART / "README.md"
 SCHEMA = CHART / "values.schema.json"
+SHARED_HELPERS = "templates/_platform.tpl"
 KEY = re.compile(r"^( *)([A-Za-z][\w]*):(.*)$")
 BEGIN = "<!-- values: begin -->"
 END = "<!-- values: end -->"
@@ -68,7 +70,7 @@ def read_values(text: str) -> list[Value]:
 
 def is_leaf(key: str) -> bool:
     """Return whether a key's map is documented as one value, because it is passed to Kubernetes as a whole."""
-    return key in ("resources", "labels", "podSecurityContext", "containerSecurityContext")
+    return key in ("resources", "labels", "updateStrategy", "podSecurityContext", "containerSecurityContext")
 
 
 def find(values: Any, path: list[str]) -> Any:
@@ -182,11 +184,18 @@ def describe(chart: Path = CHART) -> dict[Path, str]:
     }
 
 
+def copy_helpers() -> dict[Path, str]:
+    """Return the site chart's copy of the shared helpers. Their names differ, because subcharts share all names."""
+    text = (CHART / SHARED_HELPERS).read_text(encoding="utf-8").partition("\n\n")[2]
+    heading = f"{{{{/* Made by `make charts` from charts/flobc/{SHARED_HELPERS}; not to be edited. */}}}}\n\n"
+    return {SITE_CHART / SHARED_HELPERS: heading + text.replace('"flobc.', '"site.')}
+
+
 def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
     there = list(RENDERED.glob("*.yaml"))
     # First, because the charts themselves contain these files.
-    described = write_or_check(describe() | describe(SITE_CHART), arguments, "make charts")
+    described = write_or_check(describe() | describe(SITE_CHART) | copy_helpers(), arguments, "make charts")
     return described or write_or_check(build(), arguments, "make charts", there)
 
 

@@ -88,10 +88,22 @@ containerSecurityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# The node labels that the site and its studies require.
+# Additional labels of all objects and pods.
+commonLabels: {}
+# Additional labels of all pods.
+podLabels: {}
+# Additional annotations of all pods.
+podAnnotations: {}
+# The node selector of all pods.
 nodeSelector: {}
-# The tolerations of the site and its studies.
+# The tolerations of all pods.
 tolerations: []
+# The affinity rules of all pods.
+affinity: {}
+# The priority class of all pods.
+priorityClassName: ""
+# Additional objects of the release. An entry that is a text is rendered as a template first.
+extraObjects: []
 
 # The pod that answers proposals, and is the proxy of studies.
 site:
@@ -101,6 +113,12 @@ site:
     limits: {memory: 1Gi}
   # More environment variables, as in a container.
   extraEnv: []
+  # The ServiceAccount of this pod, which gets the right to create the pods of studies.
+  serviceAccount:
+    # An account of your own; "" to let the chart create one.
+    name: ""
+    # The annotations of the created account, such as those for an identity at a cloud provider.
+    annotations: {}
 
 # The pod of each study.
 studies:
@@ -110,6 +128,12 @@ studies:
     limits: {memory: 4Gi}
   # A runtime class, for GPUs or for a sandbox such as gVisor.
   runtimeClassName: ""
+  # The ServiceAccount of these pods. A study's code can use its identity at a cloud provider.
+  serviceAccount:
+    # An account of your own; "" to let the chart create one.
+    name: ""
+    # The annotations of the created account, such as those for an identity at a cloud provider.
+    annotations: {}
   # The Redis of the study's ledger.
   redis:
     # The container image.

@@ -95,6 +95,9 @@ genesis:
 reconfiguration:
   # Let the release's validators approve such changes; false refuses the upgrade.
   autoApprove: true
+  # For tools that only render the chart: add an admission policy that keeps validators' pods until they have left the
+  # chain. `kubectl apply` needs it. Argo CD runs hooks, so set it to false if your project may create no cluster-wide objects.
+  admissionPolicy: true
 
 # Trainers train the model, each on its own shard of the data.
 trainers:
@@ -107,6 +110,9 @@ trainers:
   minIntervalMs: 500
   # The index of the first pod. A release of invited trainers sets it to use other shards than the owner's trainers.
   firstIndex: 0
+  # How an upgrade replaces the pods, as in a StatefulSet. The default is one at a time, which is slow for many trainers
+  # (`flobc docs platforms`).
+  updateStrategy: {type: RollingUpdate}
   # The Secret with the keys `trainer-N`; "" for the one that the genesis Job creates. Trainers without a key create one.
   existingKeysSecret: ""
   # The size of each pod's volume for keys, unsent updates, and three times the model.
@@ -142,6 +148,12 @@ trainers:
   affinity: {}
   # The priority class of the pods.
   priorityClassName: ""
+  # The ServiceAccount of the pods.
+  serviceAccount:
+    # An account of your own; "" to let the chart create one.
+    name: ""
+    # The annotations of the created account, such as those for an identity at a cloud provider.
+    annotations: {}
   # The runtime class of the pods, such as nvidia where it gives containers access to GPUs; "" means the default.
   runtimeClassName: ""
 
@@ -189,6 +201,12 @@ validators:
   affinity: {}
   # The priority class of the pods.
   priorityClassName: ""
+  # The ServiceAccount of the pods.
+  serviceAccount:
+    # An account of your own; "" to let the chart create one.
+    name: ""
+    # The annotations of the created account, such as those for an identity at a cloud provider.
+    annotations: {}
   # The runtime class of the pods, such as nvidia where it gives containers access to GPUs; "" means the default.
   runtimeClassName: ""
 
@@ -241,6 +259,12 @@ ledgers:
   affinity: {}
   # The priority class of the pods.
   priorityClassName: ""
+  # The ServiceAccount of the pods.
+  serviceAccount:
+    # An account of your own; "" to let the chart create one.
+    name: ""
+    # The annotations of the created account, such as those for an identity at a cloud provider.
+    annotations: {}
 
 # A CronJob that archives new blocks before ledgers delete them (`flobc docs archive`).
 archive:
@@ -260,6 +284,12 @@ archive:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
+  # The ServiceAccount of the Job.
+  serviceAccount:
+    # An account of your own; "" to let the chart create one.
+    name: ""
+    # The annotations of the created account, such as those for an identity at a cloud provider.
+    annotations: {}
 
 # The explorer shows the chain as web pages. It has read-only access to this release's ledgers and `ledgers.external`.
 explorer:
@@ -331,7 +361,7 @@ kafka:
   # Brokers (KRaft), each with its own volume.
   bundled:
     # The number of brokers, 1 or 3; it cannot change after the installation. Three brokers keep three copies of each record,
-    # prefer different nodes unless `affinity` is set, and survive the loss of one (`flobc docs production`).
+    # prefer different nodes, and survive the loss of one (`flobc docs production`).
     replicas: 1
     # An image with Java, and with Kafka's jars in /opt/kafka/libs.
     image: apache/kafka:4.1.1
@@ -361,15 +391,37 @@ kafka:
   external:
     # The bootstrap address, HOST:PORT.
     address: ""
+    # What the names of all topics begin with, if the brokers demand a prefix. It is fixed for the life of a chain.
+    topicPrefix: ""
     # The security protocol: plaintext, ssl (with certificates), sasl_plaintext or sasl_ssl (with passwords).
     security: plaintext
-    # The SASL mechanism: PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512; "" means SCRAM-SHA-512.
+    # The SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER; "" means SCRAM-SHA-512.
     saslMechanism: ""
+    # The source of tokens for OAUTHBEARER: either `tokenUrl` or `audience`.
+    oauth:
+      # The token endpoint. Each role's user and password are its client id and client secret.
+      tokenUrl: ""
+      # The scope to ask that endpoint for.
+      scope: ""
+      # Log in with a token of the pod's ServiceAccount for this audience. The roles then need no Secrets.
+      audience: ""
+      # SASL extensions by name, such as logicalCluster and identityPoolId for Confluent Cloud.
+      extensions: {}
+    # The CA of the brokers' certificates.
+    ca:
+      # A Secret with the CA; "" if it is in the Secret with the credentials.
+      existingSecret: ""
+      # The key of the CA in that Secret; "" to trust the system's CAs, as for most managed services.
+      key: ca.crt
+    # The key of the client certificate in each role's Secret; Strimzi has user.crt.
+    certificateKey: tls.crt
+    # The key of that certificate's private key; Strimzi has user.key.
+    privateKeyKey: tls.key
     # The credentials of trainers.
     trainer:
       # The user name; $(FLOBC_INDEX) stands for the pod's index.
       user: trainer
-      # The Secret with ca.crt for TLS, tls.crt and tls.key for ssl, and the password for SASL.
+      # The Secret with the client certificate for ssl, or the password for SASL.
       existingSecret: ""
       # The key of the password in the Secret; $(FLOBC_INDEX) stands for the pod's index.
       passwordKey: password
@@ -377,7 +429,7 @@ kafka:
     validator:
       # The user name; $(FLOBC_INDEX) stands for the pod's index.
       user: validator
-      # The Secret with ca.crt for TLS, tls.crt and tls.key for ssl, and the password for SASL.
+      # The Secret with the client certificate for ssl, or the password for SASL.
       existingSecret: ""
       # The key of the password in the Secret; $(FLOBC_INDEX) stands for the pod's index.
       passwordKey: password
@@ -385,7 +437,7 @@ kafka:
     ledger:
       # The user name.
       user: ledger
-      # The Secret with ca.crt for TLS, tls.crt and tls.key for ssl, and the password for SASL.
+      # The Secret with the client certificate for ssl, or the password for SASL.
       existingSecret: ""
       # The key of the password in the Secret.
       passwordKey: password
@@ -433,9 +485,15 @@ redis:
       password: false
     # Connect with TLS.
     tls: false
+    # The CA of the server's certificate.
+    ca:
+      # A Secret with the CA; "" if it is in the Secret with the credentials.
+      existingSecret: ""
+      # The key of the CA in that Secret; "" to trust the system's CAs, as for most managed services.
+      key: ca.crt
     # The user name of the ledgers; "" means the default user.
     user: ""
-    # The Secret with `password`, ca.crt for TLS, and tls.crt and tls.key for `clientCertificate`.
+    # The Secret with `password`, and tls.crt and tls.key for `clientCertificate`.
     existingSecret: ""
     # Whether the Secret contains a password.
     password: true
@@ -444,7 +502,7 @@ redis:
 
 # Authentication between services over gRPC.
 grpc:
-  # Mutual TLS, for all roles or for none. Each Secret contains ca.crt, tls.crt and tls.key.
+  # Mutual TLS, for all roles or for none. Each Secret contains tls.crt and tls.key.
   tls:
     # The Secret of trainers.
     trainer: ""
@@ -454,6 +512,42 @@ grpc:
     ledger: ""
     # The Secret with which the explorer connects to ledgers.
     explorer: ""
+  # The CA of all services' certificates.
+  ca:
+    # A Secret with the CA; "" if it is in the Secret with the credentials.
+    existingSecret: ""
+    # The key of the CA in that Secret.
+    key: ca.crt
+
+# Additional labels of all objects and pods. Kubernetes does not let the volume claims of a StatefulSet have them.
+commonLabels: {}
+# Additional labels of all pods.
+podLabels: {}
+# Additional annotations of all pods.
+podAnnotations: {}
+# The node selector of all pods. A role's own is added, key by key.
+nodeSelector: {}
+# The tolerations of all pods. A role's own are added.
+tolerations: []
+# The affinity rules of all pods. A role's own replace those of the same kind.
+affinity: {}
+# The priority class of all pods, unless a role has its own.
+priorityClassName: ""
+# The ServiceAccounts of all pods, unless a role has its own.
+serviceAccount:
+  # An account of your own; "" to let the chart create one for each role. It gets the rights of the Jobs while they run.
+  # Only Jobs and the bundled Prometheus mount its token.
+  name: ""
+  # The annotations of the created accounts.
+  annotations: {}
+# The pods that end: hooks, tests and the archive. They ask Istio and Linkerd for a sidecar that ends with them, or for none.
+jobs:
+  # Additional labels of these pods.
+  podLabels: {}
+  # Additional annotations of these pods, for example to keep them out of another service mesh.
+  podAnnotations: {}
+# Additional objects of the release. An entry that is a text is rendered as a template first.
+extraObjects: []
 
 # The security context of all pods. Every image runs under any user. If the platform assigns the ids, as OpenShift does,
 # set runAsUser, runAsGroup and fsGroup to null.
@@ -480,6 +574,8 @@ networkPolicy:
   kubernetesPorts: [443, 6443]
   # The ports of an HTTP proxy that trainers use (FLOBC_HTTP_PROXY in `trainers.extraEnv`).
   proxyPorts: []
+  # Where all pods may also connect, such as to the control plane of a service mesh; as `egress` in a NetworkPolicy.
+  extraEgress: []
   # Other clients of validators, ledgers and the bundled Kafka, such as invited trainers; as `from` in a NetworkPolicy.
   peers: []
   # Other clients of ledgers, as `from` in a NetworkPolicy.

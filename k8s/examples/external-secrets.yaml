@@ -7,26 +7,42 @@
 #   vault kv put secret/flobc/trainers trainer-0=@trainer-0
 #   vault kv put secret/flobc/validators \
 #       validator-0=@validator-0 validator-1=@validator-1 validator-2=@validator-2 validator-3=@validator-3
+#
+# The genesis Job reads the keys before Helm or Argo CD create ordinary objects. With these annotations, the objects may be
+# part of the release (extraObjects) or of the same Argo CD application. Each sync creates a hook again, so its Secret is
+# an orphan, which stays.
 apiVersion: external-secrets.io/v1
 kind: ExternalSecret
-metadata: {name: flobc-operator, namespace: flobc}
+metadata:
+  name: flobc-operator
+  namespace: flobc
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade", helm.sh/hook-weight: "-20"}
 spec:
+  target: {creationPolicy: Orphan}
   refreshInterval: 1h
   secretStoreRef: {kind: ClusterSecretStore, name: vault}
   dataFrom: [{extract: {key: flobc/ops}}]
 ---
 apiVersion: external-secrets.io/v1
 kind: ExternalSecret
-metadata: {name: flobc-trainers, namespace: flobc}
+metadata:
+  name: flobc-trainers
+  namespace: flobc
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade", helm.sh/hook-weight: "-20"}
 spec:
+  target: {creationPolicy: Orphan}
   refreshInterval: 1h
   secretStoreRef: {kind: ClusterSecretStore, name: vault}
   dataFrom: [{extract: {key: flobc/trainers}}]
 ---
 apiVersion: external-secrets.io/v1
 kind: ExternalSecret
-metadata: {name: flobc-validators, namespace: flobc}
+metadata:
+  name: flobc-validators
+  namespace: flobc
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade", helm.sh/hook-weight: "-20"}
 spec:
+  target: {creationPolicy: Orphan}
   refreshInterval: 1h
   secretStoreRef: {kind: ClusterSecretStore, name: vault}
   dataFrom: [{extract: {key: flobc/validators}}]

@@ -10,64 +10,64 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: flobc-addresses
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: addresses, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 data: {validators: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000'}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: flobc-validator.flobc
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -91,8 +91,8 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: flobc-validator.flobc
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   policyName: flobc-validator.flobc
   validationActions: [Deny]
@@ -101,8 +101,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -115,15 +115,15 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   replicas: 1
   selector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
+      labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-explorer
@@ -200,8 +200,8 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -210,8 +210,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -231,8 +231,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-genesis}
@@ -243,10 +243,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-5'}
+    helm.sh/hook-weight: '-5', helm.sh/hook-output-log-policy: hook-failed}
 spec:
   backoffLimit: 6
   ttlSecondsAfterFinished: 60
@@ -260,7 +260,8 @@ spec:
       onPodConditions: []
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis}
+      labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc, sidecar.istio.io/inject: 'false'}
+      annotations: {linkerd.io/inject: disabled}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-genesis
@@ -289,7 +290,7 @@ spec:
         - {name: MAX_JOINS, value: '10000'}
         - {name: UNTIL_HEIGHT, value: '1000000000'}
         - {name: NAMESPACE, value: flobc}
-        - {name: INSTANCE, value: flobc}
+        - {name: LABELS, value: '{"app.kubernetes.io/instance":"flobc","app.kubernetes.io/name":"flobc"}'}
         - {name: OMP_NUM_THREADS, value: '1'}
         securityContext:
           allowPrivilegeEscalation: false
@@ -309,8 +310,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
@@ -373,8 +374,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -386,8 +387,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   serviceName: flobc-kafka
   replicas: 1
@@ -395,7 +396,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
+      labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
       annotations: {checksum/config: 316d39c6ace09095fb21c859a323ac19da3db9a0f1eebc067974de06706f6708}
     spec:
       enableServiceLinks: false
@@ -464,8 +465,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -477,15 +478,15 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   replicas: 1
   selector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
+      labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-ledger
@@ -568,8 +569,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -594,8 +595,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
@@ -635,8 +636,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-ledger
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
@@ -691,8 +692,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-explorer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
@@ -712,8 +713,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-kafka
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
@@ -753,8 +754,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -776,8 +777,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-genesis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 spec:
@@ -797,8 +798,10 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-reconfiguration
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-10'}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
@@ -826,20 +829,20 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: flobc-reconfiguration
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-weight: '-4'}
+    helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: flobc-reconfiguration
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-weight: '-4'}
+    helm.sh/hook-weight: '-10'}
 rules:
 - apiGroups: ['']
   resources: [configmaps]
@@ -858,10 +861,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: flobc-reconfiguration
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-weight: '-4'}
+    helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-reconfiguration}
 subjects:
 - {kind: ServiceAccount, name: flobc-reconfiguration, namespace: flobc}
@@ -870,10 +873,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: flobc-approve
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
+    helm.sh/hook-weight: '-3', helm.sh/hook-output-log-policy: hook-failed}
 spec:
   backoffLimit: 6
   ttlSecondsAfterFinished: 60
@@ -887,7 +890,9 @@ spec:
       onPodConditions: []
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
+      labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
+      annotations: {config.alpha.linkerd.io/proxy-enable-native-sidecar: 'true', config.beta.linkerd.io/proxy-enable-native-sidecar: 'true',
+        sidecar.istio.io/nativeSidecar: 'true'}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-reconfiguration
@@ -938,10 +943,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: flobc-await
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 1.0.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
+    helm.sh/hook-weight: '-3', helm.sh/hook-output-log-policy: hook-failed}
 spec:
   backoffLimit: 6
   ttlSecondsAfterFinished: 60
@@ -955,7 +960,9 @@ spec:
       onPodConditions: []
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
+      labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
+      annotations: {config.alpha.linkerd.io/proxy-enable-native-sidecar: 'true', config.beta.linkerd.io/proxy-enable-native-sidecar: 'true',
+        sidecar.istio.io/nativeSidecar: 'true'}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-reconfiguration
@@ -1006,8 +1013,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -1018,8 +1025,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   serviceName: flobc-redis
   replicas: 1
@@ -1027,7 +1034,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
+      labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-redis
@@ -1087,8 +1094,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: flobc-scripts
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: scripts, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
     \ the invitation.\nset -eu\nrole=$1\ndata=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
@@ -1109,8 +1116,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -1121,19 +1128,20 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-trainer
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
+    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-trainer
   replicas: 2
   podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
+      labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-trainer
@@ -1260,8 +1268,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -1274,8 +1282,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: flobc-validator
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 1.0.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-1.0.0}
+  labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-validator
@@ -1286,7 +1294,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
+      labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-validator

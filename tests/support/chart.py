@@ -21,7 +21,7 @@ EXAMPLES = {path.name.removesuffix("-values.yaml"): path for path in sorted((CHA
 """Values files that are tried: those beside the chart, and those of ``k8s/``."""
 
 Item = dict[str, Any]
-JOBS = ("genesis", "reconfiguration", "scale", "archive", "test")
+JOBS = ("genesis", "reconfiguration", "check", "scale", "archive", "test")
 
 
 @functools.cache

@@ -8,6 +8,11 @@
 {{- if not $values.id -}}
 {{- fail "The federation's id is missing; compare it with the other members, and give it with --set id=ID." -}}
 {{- end -}}
+{{- include "site.checkObjects" . -}}
+{{- include "site.checkLabels" (pick $values "commonLabels" "podLabels") -}}
+{{- range $key, $pod := pick $values "site" "studies" -}}
+{{- include "site.checkAccount" (list (printf "%s.serviceAccount" $key) $pod.serviceAccount.annotations $pod.serviceAccount.name) -}}
+{{- end -}}
 {{- if $values.existingSecret -}}
 {{- if or $values.secrets.key $values.secrets.tlsKey (not $name) -}}
 {{- fail "With existingSecret, leave out secrets.json, and give the site's name with --set secrets.name=NAME." -}}

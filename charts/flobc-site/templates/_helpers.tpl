@@ -10,11 +10,26 @@ app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .role }}
 {{- end -}}
 
-{{- define "site.labels" -}}
-{{ include "site.selector" (dict "root" . "role" "site") }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+{{/* The name of a role's objects: site, study or upgrade. Takes root and role. */}}
+{{- define "site.roleName" -}}
+{{ include "site.name" .root }}{{ if ne .role "site" }}-{{ .role }}{{ end }}
+{{- end -}}
+
+{{/* The values of a role. Takes root and role; returns YAML. The upgrade's Job needs no rights, as a study. */}}
+{{- define "site.options" -}}
+{{- $values := .root.Values -}}
+{{- get (dict "site" $values.site "study" $values.studies "upgrade" (pick $values.studies "serviceAccount")) .role | toYaml -}}
+{{- end -}}
+
+{{/* The affinity of a pod that shares the site's claim: if only one node can mount it, the node of the pods with these
+     labels. Takes root and labels; returns YAML. */}}
+{{- define "site.beside" -}}
+{{- if eq .root.Values.storage.accessMode "ReadWriteOnce" -}}
+podAffinity:
+  requiredDuringSchedulingIgnoredDuringExecution:
+    - topologyKey: kubernetes.io/hostname
+      labelSelector: {matchLabels: {{ toJson .labels }}}
+{{- end -}}
 {{- end -}}
 
 {{- define "site.claim" -}}
@@ -48,19 +63,6 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- if and (not $port) (eq .name $.Values.secrets.name) }}{{ $port = splitList ":" .address | last }}{{ end -}}
 {{- end -}}
 {{- int $port -}}
-{{- end -}}
-
-{{/* Settings of both kinds of pods. */}}
-{{- define "site.pod" -}}
-enableServiceLinks: false
-nodeSelector: {{ toJson .Values.nodeSelector }}
-tolerations: {{ toJson .Values.tolerations }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - {name: {{ . | quote }}}
-  {{- end }}
-{{- end }}
 {{- end -}}
 
 {{- define "site.image" -}}

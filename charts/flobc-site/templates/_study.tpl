@@ -3,38 +3,24 @@
 {{- define "site.studyPod" -}}
 {{- $studies := .Values.studies -}}
 {{- $port := include "site.port" . | int -}}
+{{- $beside := include "site.beside" (dict "root" . "labels" (include "site.selector" (dict "root" . "role" "site") | fromYaml)) | fromYaml -}}
+{{- /* No sidecar: it could not reach its mesh, and the study's code could use its identity. */ -}}
+{{- $pod := include "site.pod" (dict "root" . "role" "study" "name" (printf "%s-study" (include "site.name" .)) "sidecar" "none" "affinity" $beside) | fromYaml -}}
+{{- /* No fsGroup, with which Kubernetes could change the owner of the data sets' files. */ -}}
+{{- $context := omit $pod.spec.securityContext "fsGroup" "fsGroupChangePolicy" -}}
+{{- if and $port (lt $port 1024) -}}
+{{- $sysctl := dict "name" "net.ipv4.ip_unprivileged_port_start" "value" (toString $port) -}}
+{{- $_ := set $context "sysctls" (append ($context.sysctls | default list) $sysctl) -}}
+{{- end -}}
+{{- $_ := set $pod.spec "securityContext" $context -}}
 apiVersion: v1
 kind: Pod
-metadata:
-  name: {{ include "site.name" . }}-study
-  labels: {{- include "site.selector" (dict "root" . "role" "study") | nindent 4 }}
-spec:
-  {{- include "site.pod" . | nindent 2 }}
-  serviceAccountName: {{ include "site.name" . }}-study
-  automountServiceAccountToken: false
+{{ toYaml $pod }}
   dnsPolicy: None # the site's proxy resolves names; a query of the pod's own fails at once
   dnsConfig: {nameservers: [127.0.0.1]}
   restartPolicy: Never # the site replaces a pod that has ended
   shareProcessNamespace: true # the pause container then is process 1, and reaps the detached nodes
   terminationGracePeriodSeconds: 30
-  {{- with $studies.runtimeClassName }}
-  runtimeClassName: {{ . | quote }}
-  {{- end }}
-  # No fsGroup, with which Kubernetes could change the owner of the data sets' files.
-  {{- $context := omit .Values.podSecurityContext "fsGroup" "fsGroupChangePolicy" }}
-  {{- if and $port (lt $port 1024) }}
-  {{- $sysctl := dict "name" "net.ipv4.ip_unprivileged_port_start" "value" (toString $port) }}
-  {{- $_ := set $context "sysctls" (append ($context.sysctls | default list) $sysctl) }}
-  {{- end }}
-  securityContext: {{ toJson $context }}
-  {{- if eq .Values.storage.accessMode "ReadWriteOnce" }}
-  affinity:
-    podAffinity:
-      requiredDuringSchedulingIgnoredDuringExecution:
-        - topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 14 }}
-  {{- end }}
   initContainers:
     - name: redis
       restartPolicy: Always # a sidecar: it stops after the ledger, and does not keep the pod alive

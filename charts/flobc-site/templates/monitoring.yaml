@@ -1,13 +1,10 @@
+{{- $ids := dict "root" . "role" "site" }}
 {{- if .Values.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "site.name" . }}
-  labels:
-    {{- include "site.labels" . | nindent 4 }}
-    {{- with .Values.podMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  labels: {{- include "site.labels" (merge (dict "labels" .Values.podMonitor.labels) $ids) | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -33,11 +30,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ include "site.name" . }}
-  labels:
-    {{- include "site.labels" . | nindent 4 }}
-    {{- with .Values.rules.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  labels: {{- include "site.labels" (merge (dict "labels" .Values.rules.labels) $ids) | nindent 4 }}
 spec:
   {{- .Files.Get "files/rules/site.yaml" | nindent 2 }}
 {{- end }}
@@ -47,11 +40,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "site.name" . }}-dashboard
-  labels:
-    {{- include "site.labels" . | nindent 4 }}
-    {{- with .Values.dashboards.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  labels: {{- include "site.labels" (merge (dict "labels" .Values.dashboards.labels) $ids) | nindent 4 }}
 data:
   flobc-site.json: {{ .Files.Get "files/dashboards/flobc-site.json" | toJson }}
 {{- end }}

@@ -3,6 +3,7 @@
 {{- $slots := int .Values.slots -}}
 {{- $service := .Values.service -}}
 {{- $policy := .Values.networkPolicy -}}
+{{- $ids := dict "root" . "role" "site" -}}
 {{- $study := dict "root" . "role" "study" -}}
 {{- if $port }}
 ---
@@ -10,7 +11,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
-  labels: {{- include "site.labels" . | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
   annotations: {{ toJson $service.annotations }}
 spec:
   type: {{ $service.type }}
@@ -36,10 +37,10 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $name }}
-  labels: {{- include "site.labels" . | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 6 }}
+    matchLabels: {{- include "site.selector" $ids | nindent 6 }}
   policyTypes: [Ingress, Egress]
   egress: {{ toJson $policy.egress }}
   ingress:
@@ -57,7 +58,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $name }}-study
-  labels: {{- include "site.labels" . | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 spec:
   podSelector:
     matchLabels: {{- include "site.selector" $study | nindent 6 }}
@@ -66,7 +67,7 @@ spec:
   egress:
     - to:
         - podSelector:
-            matchLabels: {{- include "site.selector" (dict "root" . "role" "site") | nindent 14 }}
+            matchLabels: {{- include "site.selector" $ids | nindent 14 }}
       ports: [{port: 3128, protocol: TCP}]
 {{- if or $port $policy.monitoring }}
 ---
@@ -74,7 +75,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $name }}-nodes
-  labels: {{- include "site.labels" . | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 spec:
   podSelector:
     matchLabels: {{- include "site.selector" $study | nindent 6 }}

@@ -12,7 +12,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
-  labels: {{- include "site.labels" . | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 data: {{- toYaml $config | nindent 2 }}
 {{- with $secrets }}
 ---
@@ -20,7 +20,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
-  labels: {{- include "site.labels" $ | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 data: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- range list "proposals" "decisions" }}
@@ -30,7 +30,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-{{ . }}
-  labels: {{- include "site.labels" $ | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 {{- end }}
 {{- if not .Values.storage.existingClaim }}
 ---
@@ -38,8 +38,10 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $name }}
-  labels: {{- include "site.labels" . | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep} # it holds the account of the privacy budgets
+  labels: {{- include "site.labels" $ids | nindent 4 }}
+  annotations: # it holds the account of the privacy budgets
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [{{ .Values.storage.accessMode }}]
   {{- with .Values.storage.storageClassName }}
@@ -53,7 +55,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: {{- include "site.labels" . | nindent 4 }}
+  labels: {{- include "site.labels" $ids | nindent 4 }}
 spec:
   serviceName: {{ $name }}
   replicas: 1
@@ -61,15 +63,9 @@ spec:
   selector:
     matchLabels: {{- include "site.selector" $ids | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "site.selector" $ids | nindent 8 }}
-      annotations:
-        checksum/config: {{ list $config $secrets | toJson | sha256sum | quote }}
-    spec:
-      {{- include "site.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+    {{- $checksum := dict "checksum/config" (list $config $secrets | toJson | sha256sum) }}
+    {{- include "site.pod" (merge (dict "token" true "annotations" $checksum) $ids) | nindent 4 }}
       terminationGracePeriodSeconds: 45 # it first stops its studies
-      securityContext: {{ toJson .Values.podSecurityContext }}
       containers:
         - name: site
           {{- include "site.image" . | nindent 10 }}

@@ -2,45 +2,32 @@
        also needs it in the first revision, for a rollback to that one; lookup returns an object if it has a cluster. */ -}}
 {{- if or .Release.IsUpgrade (lookup "v1" "ServiceAccount" .Release.Namespace "") -}}
 {{- $name := include "site.name" . -}}
+{{- $ids := dict "root" . "role" "upgrade" -}}
+{{- $events := dict "events" "pre-upgrade,pre-rollback" -}}
+{{- include "site.account" (merge (dict "hook" (include "site.hook" $events | fromYaml)) $ids) }}
+---
 # Fails before any pod changes if the new image cannot continue a running study, or cannot read the site's state.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-upgrade
-  labels: {{- include "site.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+  labels: {{- include "site.labels" $ids | nindent 4 }}
+  annotations: {{- include "site.hook" (merge (dict "weight" -5) $events) | nindent 4 }}
 spec:
   backoffLimit: 0
   activeDeadlineSeconds: 270 # before Helm's own timeout, so that the Job's events say why it had no pod
   template:
-    metadata:
-      labels: {{- include "site.selector" (dict "root" . "role" "upgrade") | nindent 8 }}
-    spec:
-      {{- $pod := include "site.pod" . | fromYaml }}
-      {{- if and (eq .Values.storage.accessMode "ReadWriteOnce") ((lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name)).spec).nodeName }}
-      {{- /* The volume is on the site's present node, also if the new values move the site, or that node is cordoned. */}}
-      {{- $_ := set $pod "nodeSelector" dict }}
-      {{- $_ := set $pod "tolerations" (list (dict "operator" "Exists")) }}
-      {{- end }}
-      {{- toYaml $pod | nindent 6 }}
-      serviceAccountName: {{ $name }}-study
-      automountServiceAccountToken: false
+    {{- /* On the site's node. The labels match this pod too, so it runs on any node if the site has no pod. */}}
+    {{- $beside := include "site.beside" (dict "root" . "labels" (omit (include "site.selector" $ids | fromYaml) "app.kubernetes.io/component")) | fromYaml }}
+    {{- $pod := include "site.pod" (merge (dict "sidecar" "none" "affinity" $beside) $ids) | fromYaml }}
+    {{- if and $beside ((lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name)).spec).nodeName }}
+    {{- /* The volume is on the site's present node, also if the new values move the site, or that node is cordoned. */}}
+    {{- $_ := unset $pod.spec "nodeSelector" }}
+    {{- $_ := set $pod.spec "affinity" $beside }}
+    {{- $_ := set $pod.spec "tolerations" (list (dict "operator" "Exists")) }}
+    {{- end }}
+    {{- toYaml $pod | nindent 4 }}
       restartPolicy: Never
-      securityContext: {{ toJson .Values.podSecurityContext }}
-      {{- if eq .Values.storage.accessMode "ReadWriteOnce" }}
-      # On the site's node. The term matches this pod too, so it runs on any node if the site has no pod.
-      affinity:
-        podAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/name: flobc-site
-                  app.kubernetes.io/instance: {{ .Release.Name | quote }}
-      {{- end }}
       containers:
         - name: upgrade
           {{- include "site.image" . | nindent 10 }}

@@ -13,6 +13,8 @@
 {{- include "flobc.checkServers" . -}}
 {{- include "flobc.checkAccess" . -}}
 {{- include "flobc.checkArchive" . -}}
+{{- include "flobc.checkObjects" . -}}
+{{- include "flobc.checkHookNeeds" . -}}
 {{- include "flobc.checkChain" . -}}
 {{- end -}}
 
@@ -131,19 +133,30 @@
 {{- fail (printf "%s.resources.limits.%s is %v, but the pod requests %v, so Kubernetes would refuse it; raise the limit to %v, or lower %s.resources.requests.%s." $key $name $limit $request $request $key $name) -}}
 {{- end -}}
 {{- end -}}
-{{- range $label, $_ := $pod.podLabels -}}
-{{- if hasPrefix "app.kubernetes.io/" $label -}}
-{{- fail (printf "%s.podLabels contains %s, by which the chart finds its pods; use a label of your own, such as example.org/%s." $key $label (base $label)) -}}
+{{- include "flobc.checkLabels" (dict (printf "%s.podLabels" $key) $pod.podLabels) -}}
 {{- end -}}
+{{- include "flobc.checkLabels" (merge (dict "jobs.podLabels" $values.jobs.podLabels) (pick $values "podLabels" "commonLabels")) -}}
+{{- $accounts := dict "serviceAccount" $values.serviceAccount -}}
+{{- range $key, $pod := $pods -}}
+{{- $_ := set $accounts (printf "%s.serviceAccount" $key) $pod.serviceAccount -}}
 {{- end -}}
+{{- range $key, $account := $accounts -}}
+{{- include "flobc.checkAccount" (list $key ($account).annotations (($account).name | default $values.serviceAccount.name)) -}}
+{{- end -}}
+{{- if and (eq $values.trainers.updateStrategy.type "OnDelete") $values.trainers.updateStrategy.rollingUpdate -}}
+{{- fail "trainers.updateStrategy.rollingUpdate is set, but the type is OnDelete; omit it, or set the type to RollingUpdate." -}}
 {{- end -}}
 {{- end -}}
 
 {{/* Volumes and mounts that contradict each other or the chart's own. */}}
 {{- define "flobc.checkMounts" -}}
 {{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" -}}
-{{- $names := list "addresses" "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "secret-grpc" "secret-kafka" "secret-redis" "shared-memory" "tmp" -}}
-{{- $paths := list "/addresses" "/app" "/chain" "/data" "/data-sets" "/dev/shm" "/secrets/grpc" "/secrets/kafka" "/secrets/redis" "/tmp" -}}
+{{- $names := list "addresses" "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "shared-memory" "tmp" -}}
+{{- $paths := list "/addresses" "/app" "/chain" "/data" "/data-sets" "/dev/shm" "/tmp" -}}
+{{- range list "grpc" "grpc-ca" "kafka" "kafka-ca" "kafka-token" "redis" "redis-ca" -}}
+{{- $names = append $names (printf "secret-%s" .) -}}
+{{- $paths = append $paths (printf "/secrets/%s" .) -}}
+{{- end -}}
 {{- range $pod.extraVolumes -}}
 {{- if has .name $names -}}
 {{- fail (printf "%s.extraVolumes contains %s, but these pods already have a volume of that name; use another name, such as more-%s." $role .name .name) -}}
@@ -298,7 +311,7 @@
 {{- if and (eq $values.kafka.mode "external") (not $values.kafka.external.address) (include "flobc.takesPart" .) -}}
 {{- fail "kafka.external.address is missing, but kafka.mode is external; set it to HOST:PORT." -}}
 {{- end -}}
-{{- if and (eq $values.kafka.mode "bundled") (or $values.kafka.external.address (ne $values.kafka.external.security "plaintext")) -}}
+{{- if and (eq $values.kafka.mode "bundled") (or $values.kafka.external.address $values.kafka.external.topicPrefix (ne $values.kafka.external.security "plaintext")) -}}
 {{- fail "kafka.external is set, but kafka.mode is bundled; set kafka.mode to external, or omit kafka.external." -}}
 {{- end -}}
 {{- if and (eq $values.redis.mode "external") (not $values.redis.external.address) (include "flobc.hasLedgers" .) -}}
@@ -348,7 +361,25 @@
 {{- if and $kafka.saslMechanism (not (hasPrefix "sasl" $kafka.security)) -}}
 {{- fail (printf "kafka.external.saslMechanism is set, but kafka.external.security is %s, which uses no password; set security to sasl_ssl, or omit the mechanism." $kafka.security) -}}
 {{- end -}}
-{{- if and (ne $kafka.security "plaintext") (include "flobc.takesPart" .) -}}
+{{- $oauth := $kafka.oauth -}}
+{{- if ne $kafka.saslMechanism "OAUTHBEARER" -}}
+{{- if or $oauth.tokenUrl $oauth.scope $oauth.audience $oauth.extensions -}}
+{{- fail "kafka.external.oauth is set, but kafka.external.saslMechanism is not OAUTHBEARER; set it, or omit oauth." -}}
+{{- end -}}
+{{- else if eq (empty $oauth.tokenUrl) (empty $oauth.audience) -}}
+{{- fail "kafka.external.saslMechanism is OAUTHBEARER, which needs one source of tokens; set either kafka.external.oauth.tokenUrl or kafka.external.oauth.audience." -}}
+{{- else if and $oauth.scope (not $oauth.tokenUrl) -}}
+{{- fail "kafka.external.oauth.scope is only sent to kafka.external.oauth.tokenUrl; omit it." -}}
+{{- end -}}
+{{- $hasTls := dict "kafka.external" (hasSuffix "ssl" $kafka.security) "redis.external" $values.redis.external.tls "grpc" (values $values.grpc.tls | join "") -}}
+{{- range $key, $ca := dict "kafka.external" $kafka.ca "redis.external" $values.redis.external.ca "grpc" $values.grpc.ca -}}
+{{- if and $ca.existingSecret (not (get $hasTls $key)) -}}
+{{- fail (printf "%s.ca.existingSecret is set, but these connections do not use TLS; turn it on in %s, or omit the Secret." $key $key) -}}
+{{- else if and $ca.existingSecret (not $ca.key) -}}
+{{- fail (printf "%s.ca.key is empty, which means the system's CAs, but %s.ca.existingSecret is set; name the key of the CA in that Secret, or omit the Secret." $key $key) -}}
+{{- end -}}
+{{- end -}}
+{{- if and (ne $kafka.security "plaintext") (not $oauth.audience) (include "flobc.takesPart" .) -}}
 {{- range $role := append (without $roles "explorer") "ledger" | uniq -}}
 {{- $own := get $kafka $role -}}
 {{- if not $own.existingSecret -}}

@@ -72,6 +72,10 @@
 {{- $found := list -}}
 {{- if and (eq .role "kafka") (eq $values.kafka.mode "external") -}}
 {{- $found = splitList "," $values.kafka.external.address -}}
+{{- with $values.kafka.external.oauth.tokenUrl -}}
+{{- $url := urlParse . -}}
+{{- $found = append $found (regexFind `:[0-9]+$` $url.host | default (eq $url.scheme "https" | ternary ":443" ":80")) -}}
+{{- end -}}
 {{- else if and (eq .role "redis") (eq $values.redis.mode "external") -}}
 {{- $found = splitList "," $values.redis.external.address -}}
 {{- if $values.redis.external.sentinel.master -}}

@@ -23,12 +23,9 @@ flobc/party: {{ .name | quote }}
 {{- end }}
 {{- end -}}
 
-{{/* Labels of every object. Takes root and role. */}}
-{{- define "flobc.labels" -}}
-{{ include "flobc.selector" . }}
-app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .root.Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
+{{/* The name of a role's objects. Takes root and role. */}}
+{{- define "flobc.roleName" -}}
+{{ include "flobc.name" .root }}-{{ .role }}
 {{- end -}}
 
 {{/* The image of a service. Takes root and role. */}}
@@ -42,12 +39,19 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- end -}}
 {{- end -}}
 
-{{/* The values of a role: trainer, validator, ledger, explorer, kafka or redis. Takes root and role; returns YAML. */}}
+{{/* The values of a role. Takes root, role, and party if the pods belong to one; returns YAML. */}}
 {{- define "flobc.options" -}}
 {{- $values := .root.Values -}}
 {{- $all := dict "trainer" $values.trainers "validator" $values.validators "ledger" $values.ledgers -}}
 {{- $all = merge $all (dict "explorer" $values.explorer "kafka" $values.kafka.bundled "redis" $values.redis.bundled) -}}
 {{- $options := get $all .role | default dict -}}
+{{- if has .role (list "genesis" "reconfiguration") -}}
+{{- /* They compute a first model, which must be that of the validators, and so they need the same kind of machine. */ -}}
+{{- $options = pick $values.validators "nodeSelector" "tolerations" "priorityClassName" "runtimeClassName" -}}
+{{- $options = merge $options (dict "affinity" (pick $values.validators.affinity "nodeAffinity")) $values.jobs -}}
+{{- else if has .role (list "check" "scale" "test" "archive") -}}
+{{- $options = merge (eq .role "archive" | ternary (pick $values.archive "serviceAccount") (dict)) $values.jobs -}}
+{{- end -}}
 {{- with (.party).nodeSelector -}}
 {{- $options = mergeOverwrite (deepCopy $options) (dict "nodeSelector" .) -}}
 {{- end -}}
@@ -188,6 +192,11 @@ replicas: {{ $live.spec.replicas }}
 {{- .Values.genesis.invitation.existingSecret | default (printf "%s-invitation" (include "flobc.name" .)) -}}
 {{- end -}}
 
+{{/* The name of a dashboard's ConfigMap. Takes root, and the path of its file. */}}
+{{- define "flobc.dashboardName" -}}
+{{ include "flobc.name" .root }}-dashboard-{{ base .path | trimSuffix ".json" }}
+{{- end -}}
+
 {{/* Not empty if the task simulates sites, as digits:sites=4 does. */}}
 {{- define "flobc.hasSites" -}}
 {{- regexFind "^(digits|fashion-mnist):.*=" .Values.chain.task -}}
@@ -223,7 +232,7 @@ replicas: {{ $live.spec.replicas }}
 
 {{/* The validators' StatefulSets, as in flobc.statefulSets, if an admission policy protects them; otherwise nothing. */}}
 {{- define "flobc.protectedStatefulSets" -}}
-{{- if and .Values.genesis.create (include "flobc.isRenderOnly" .) -}}
+{{- if and .Values.genesis.create .Values.reconfiguration.admissionPolicy (include "flobc.isRenderOnly" .) -}}
 {{- include "flobc.statefulSets" (dict "root" . "role" "validator") -}}
 {{- end -}}
 {{- end -}}

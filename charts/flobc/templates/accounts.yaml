@@ -1,10 +1,4 @@
-{{- /* A ServiceAccount without rights for each role. Jobs that use the Kubernetes API define their own. */ -}}
-{{- range $role := include "flobc.roles" . | fromYamlArray }}
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ include "flobc.name" $ }}-{{ $role }}
-  labels: {{- include "flobc.labels" (dict "root" $ "role" $role) | nindent 4 }}
-automountServiceAccountToken: false
+{{- /* A ServiceAccount without rights for each role. Roles that use the Kubernetes API define their own. */ -}}
+{{- range $role := without (include "flobc.roles" . | fromYamlArray) "prometheus" }}
+{{- include "flobc.account" (dict "root" $ "role" $role) }}
 {{- end }}

@@ -5,7 +5,7 @@
 {{- $archive := .Values.archive -}}
 {{- $isBucket := hasPrefix "s3://" $archive.to -}}
 {{- /* It has a ledger's access to Kafka and to other ledgers, but not to Redis. */ -}}
-{{- $secrets := omit (include "flobc.accessSecrets" $ledger | fromYaml) "redis" -}}
+{{- $access := merge (dict "servers" (list "kafka" "grpc")) $ledger -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -30,9 +30,7 @@ spec:
             onExitCodes: {containerName: archive, operator: In, values: [1, 2, 3]}
             onPodConditions: [] # required by Kubernetes 1.28
       template:
-        metadata: {{- include "flobc.podMetadata" $ids | nindent 10 }}
-        spec:
-          {{- include "flobc.pod" $ids | nindent 10 }}
+        {{- include "flobc.pod" (merge (dict "sidecar" "native") $ids) | nindent 8 }}
           restartPolicy: Never
           containers:
             - name: archive
@@ -66,9 +64,7 @@ spec:
                 {{- if not $isBucket }}
                 - {name: archive, mountPath: /archive}
                 {{- end }}
-                {{- range $place, $_ := $secrets }}
-                - {name: secret-{{ $place }}, mountPath: /secrets/{{ $place }}, readOnly: true}
-                {{- end }}
+                {{- include "flobc.accessMounts" $access | nindent 16 }}
           volumes:
             - name: chain
               configMap:
@@ -80,8 +76,5 @@ spec:
             - name: archive
               persistentVolumeClaim: {claimName: {{ $archive.to | quote }}}
             {{- end }}
-            {{- range $place, $secret := $secrets }}
-            - name: secret-{{ $place }}
-              secret: {secretName: {{ $secret | quote }}, defaultMode: 0440}
-            {{- end }}
+            {{- include "flobc.accessVolumes" $access | nindent 12 }}
 {{- end }}

@@ -29,9 +29,7 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" $ids | nindent 6 }}
+    {{- include "flobc.pod" $ids | nindent 4 }}
       {{- include "flobc.spread" $ids | nindent 6 }}
       terminationGracePeriodSeconds: 15 # shutdown takes at most 13 s
       {{- with include "flobc.codeContainer" $ids }}

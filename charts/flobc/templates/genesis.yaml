@@ -1,7 +1,25 @@
+{{/* The rights of the Job. Takes root, and creates: whether it creates Secrets. */}}
+{{- define "flobc.genesisRules" -}}
+- apiGroups: [""]
+  resources: [configmaps{{ if .creates }}, secrets{{ end }}]
+  verbs: [create] # Kubernetes cannot restrict creation by name
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [{{ include "flobc.chainMap" .root | quote }}]
+  verbs: [get]
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames:
+    - {{ include "flobc.trainerKeys" .root | quote }}
+    - {{ include "flobc.validatorKeys" .root | quote }}
+    - {{ include "flobc.operatorKey" .root | quote }}
+    - {{ include "flobc.invitation" .root | quote }}
+  verbs: [get]
+{{- end -}}
+
 {{- if .Values.genesis.create -}}
 {{- $name := printf "%s-genesis" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "genesis" -}}
-{{- $hook := include "flobc.genesisHook" . | fromYaml -}}
 {{- $chain := include "flobc.chainMap" . -}}
 {{- $keys := include "flobc.validatorKeys" . -}}
 {{- $invitation := include "flobc.invitation" . -}}
@@ -16,62 +34,19 @@
 {{- $party := first .Values.data.parties -}}
 {{- $data := include "flobc.dataVolume" (dict "root" . "party" $party) -}}
 {{- if and $party (lookup "v1" "ConfigMap" .Release.Namespace $chain) -}}{{- $data = "" -}}{{- end -}}
-{{- $early := merge (dict "helm.sh/hook-weight" "-10") $hook -}}
-{{- $late := merge (dict "helm.sh/hook-weight" "-5" "helm.sh/hook-output-log-policy" "hook-failed") $hook -}}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-automountServiceAccountToken: false
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-rules:
-  - apiGroups: [""]
-    resources: [configmaps{{ if $creates }}, secrets{{ end }}]
-    verbs: [create] # Kubernetes cannot restrict creation by name
-  - apiGroups: [""]
-    resources: [configmaps]
-    resourceNames: [{{ $chain | quote }}]
-    verbs: [get]
-  - apiGroups: [""]
-    resources: [secrets]
-    resourceNames:
-      - {{ include "flobc.trainerKeys" . | quote }}
-      - {{ $keys | quote }}
-      - {{ include "flobc.operatorKey" . | quote }}
-      - {{ $invitation | quote }}
-    verbs: [get]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }}}
-subjects:
-  - {kind: ServiceAccount, name: {{ $name | quote }}, namespace: {{ .Release.Namespace | quote }}}
+{{- include "flobc.hookAccount" (merge (dict "rules" (include "flobc.genesisRules" (dict "root" . "creates" $creates))) $ids) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $late | nindent 4 }}
+  annotations: {{- include "flobc.roleHook" (merge (dict "weight" -5) $ids) | nindent 4 }}
 spec:
   {{- include "flobc.job" . | nindent 2 }}
   podFailurePolicy: {{- include "flobc.refusal" "genesis" | nindent 4 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" (dict "root" . "role" "genesis" "party" $party "token" true) | nindent 6 }}
+    {{- include "flobc.pod" (merge (dict "party" $party "token" true "sidecar" "none") $ids) | nindent 4 }}
       restartPolicy: Never
       containers:
         - name: genesis
@@ -94,7 +69,7 @@ spec:
             - {name: UNTIL_HEIGHT, value: {{ .Values.genesis.invitation.untilHeight | int64 | quote }}}
             {{- end }}
             - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
-            - {name: INSTANCE, value: {{ .Release.Name | quote }}}
+            - {name: LABELS, value: {{ merge (dict "app.kubernetes.io/name" "flobc" "app.kubernetes.io/instance" .Release.Name) .Values.commonLabels | toJson | quote }}}
             - {name: OMP_NUM_THREADS, value: "1"}
             {{- with .Values.validators.launcher }}
             - {name: FLOBC_LAUNCHER, value: {{ . | quote }}}

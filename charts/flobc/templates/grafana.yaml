@@ -22,17 +22,6 @@ data:
       - {name: flobc, type: file, options: {path: /boards}}
 ---
 apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-boards
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-data:
-  {{- range $path, $_ := .Files.Glob "files/dashboards/*.json" }}
-  {{ base $path }}: {{ $.Files.Get $path | toJson }}
-  {{- else }} {}
-  {{- end }}
----
-apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name | quote }}
@@ -52,9 +41,7 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" $ids | nindent 6 }}
+    {{- include "flobc.pod" $ids | nindent 4 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: grafana
@@ -96,7 +83,11 @@ spec:
         - name: config
           configMap: {name: {{ $name | quote }}}
         - name: boards
-          configMap: {name: {{ $name }}-boards}
+          projected:
+            sources:
+              {{- range $path, $_ := .Files.Glob "files/dashboards/*.json" }}
+              - configMap: {name: {{ include "flobc.dashboardName" (dict "root" $ "path" $path) }}}
+              {{- end }}
         - name: data
           emptyDir: {sizeLimit: 256Mi}
         - name: tmp

@@ -10,6 +10,11 @@
 {{- /* Kafka's cluster id, 22 characters of base64. It must stay the same for the life of a release. */ -}}
 {{- $cluster := printf "%sA" (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 21) -}}
 {{- $checksum := list $cluster .Values.kafka.bundled.heap (include "flobc.name" .) | join "/" | sha256sum -}}
+{{- $apart := dict -}}
+{{- if $isReplicated -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "flobc.selector" $ids | fromYaml)) -}}
+{{- $apart = dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term))) -}}
+{{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -97,21 +102,9 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" (merge (dict "annotations" (dict "checksum/config" $checksum)) $ids) | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" $ids | nindent 6 }}
+    {{- include "flobc.pod" (merge (dict "annotations" (dict "checksum/config" $checksum) "affinity" $apart) $ids) | nindent 4 }}
       {{- if $isReplicated }}
       {{- include "flobc.spread" $ids | nindent 6 }}
-      {{- if not .Values.kafka.bundled.affinity }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- include "flobc.selector" $ids | nindent 20 }}
-      {{- end }}
       {{- end }}
       terminationGracePeriodSeconds: 60
       containers:

@@ -7,11 +7,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $name | quote }}
-  labels:
-    {{- include "flobc.labels" $ids | nindent 4 }}
-    {{- with $monitoring.podMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  labels: {{- include "flobc.labels" (merge (dict "labels" $monitoring.podMonitor.labels) $ids) | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -33,27 +29,21 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}-{{ base $path | trimSuffix ".yaml" }}
-  labels:
-    {{- include "flobc.labels" $ids | nindent 4 }}
-    {{- with $monitoring.rules.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  labels: {{- include "flobc.labels" (merge (dict "labels" $monitoring.rules.labels) $ids) | nindent 4 }}
 spec:
   {{- $.Files.Get $path | nindent 2 }}
 {{- end }}
 {{- end }}
-{{- if $monitoring.dashboards.enabled }}
+{{- /* One for each dashboard, because `kubectl apply` copies an object into an annotation of at most 256 KiB. */}}
+{{- if or $monitoring.dashboards.enabled $monitoring.bundled.enabled }}
+{{- $labels := $monitoring.dashboards.enabled | ternary $monitoring.dashboards.labels (dict) }}
 {{- range $path, $_ := .Files.Glob "files/dashboards/*.json" }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}-dashboard-{{ base $path | trimSuffix ".json" }}
-  labels:
-    {{- include "flobc.labels" $ids | nindent 4 }}
-    {{- with $monitoring.dashboards.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  name: {{ include "flobc.dashboardName" (dict "root" $ "path" $path) }}
+  labels: {{- include "flobc.labels" (merge (dict "labels" $labels) $ids) | nindent 4 }}
 data:
   {{ base $path }}: {{ $.Files.Get $path | toJson }}
 {{- end }}

@@ -1,9 +1,8 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $flows := include "flobc.flows" . | fromYamlArray }}
 {{- $policy := .Values.networkPolicy }}
-{{- $roles := include "flobc.roles" . | fromYamlArray }}
-{{- if .Values.genesis.create }}{{ $roles = concat $roles (list "genesis" "reconfiguration") }}{{ end }}
-{{- if eq .Values.scaling "external" }}{{ $roles = append $roles "scale" }}{{ end }}
+{{- $hooks := include "flobc.hookRoles" . | fromYaml }}
+{{- $roles := concat (include "flobc.roles" . | fromYamlArray) (keys $hooks | sortAlpha) }}
 {{- range $role := $roles }}
 {{- $ids := dict "root" $ "role" $role }}
 ---
@@ -12,9 +11,8 @@ kind: NetworkPolicy
 metadata:
   name: {{ include "flobc.name" $ }}-{{ $role }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  {{- if eq $role "genesis" }}
-  # A hook like its Job, which runs before Helm creates other objects, in a namespace that may deny all traffic.
-  annotations: {{- include "flobc.genesisHook" $ | fromYaml | merge (dict "helm.sh/hook-weight" "-10") | toYaml | nindent 4 }}
+  {{- if hasKey $hooks $role }}
+  annotations: {{- include "flobc.roleHook" $ids | nindent 4 }}
   {{- end }}
 spec:
   podSelector:
@@ -51,7 +49,10 @@ spec:
         - {port: 9100, protocol: TCP}
     {{- end }}
   egress:
-    {{- if ne $role "redis" }}
+    {{- with $policy.extraEgress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- if or $policy.extraEgress (not (has $role (list "redis" "check"))) }}
     # names
     - ports:
         {{- range $policy.dnsPorts }}

@@ -32,23 +32,7 @@ data:
   {{- range $path, $_ := .Files.Glob "files/rules/*.yaml" }}
   {{ base $path | trimSuffix ".yaml" }}.rules.yaml: {{ $.Files.Get $path | toJson }}
   {{- end }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-rules:
-  - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }}}
-subjects:
-  - {kind: ServiceAccount, name: {{ $name | quote }}, namespace: {{ .Release.Namespace | quote }}}
+{{- include "flobc.account" (merge (dict "rules" `- {apiGroups: [""], resources: [pods], verbs: [list, watch]}`) $ids) }}
 ---
 apiVersion: v1
 kind: Service
@@ -70,9 +54,7 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" (merge (dict "annotations" (dict "checksum/rules" $checksum)) $ids) | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" (dict "root" . "role" "prometheus" "token" true) | nindent 6 }}
+    {{- include "flobc.pod" (merge (dict "token" true "annotations" (dict "checksum/rules" $checksum)) $ids) | nindent 4 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: prometheus

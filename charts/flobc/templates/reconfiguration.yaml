@@ -1,5 +1,22 @@
+{{/* The rights of the Jobs. Takes root, and protected: the StatefulSets that only they may scale down. */}}
+{{- define "flobc.reconfigurationRules" -}}
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [{{ include "flobc.chainMap" .root | quote }}]
+  verbs: [get, patch] # only its annotations can change
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames: [{{ include "flobc.validatorKeys" .root | quote }}]
+  verbs: [get{{ if not .root.Values.validators.existingKeysSecret }}, patch{{ end }}]
+{{- with .protected }}
+- apiGroups: [apps]
+  resources: [statefulsets/scale]
+  resourceNames: {{ keys . | sortAlpha | toJson }}
+  verbs: [get, patch]
+{{- end }}
+{{- end -}}
+
 {{- if .Values.genesis.create -}}
-{{- $name := printf "%s-reconfiguration" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "reconfiguration" -}}
 {{- /* The Jobs write to the chain's log, so they use the credentials of the first validator. */ -}}
 {{- $validator := dict "root" . "role" "validator" -}}
@@ -8,47 +25,7 @@
 {{- range include "flobc.protectedStatefulSets" . | fromYamlArray -}}
 {{- $_ := set $protected .name (int .count) -}}
 {{- end -}}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback,post-upgrade,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
-{{- $early := merge (dict "helm.sh/hook-weight" "-4") $hook -}}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-automountServiceAccountToken: false
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-rules:
-  - apiGroups: [""]
-    resources: [configmaps]
-    resourceNames: [{{ include "flobc.chainMap" . | quote }}]
-    verbs: [get, patch] # only its annotations can change
-  - apiGroups: [""]
-    resources: [secrets]
-    resourceNames: [{{ include "flobc.validatorKeys" . | quote }}]
-    verbs: [get{{ if not .Values.validators.existingKeysSecret }}, patch{{ end }}]
-  {{- with $protected }}
-  - apiGroups: [apps]
-    resources: [statefulsets/scale]
-    resourceNames: {{ keys . | sortAlpha | toJson }}
-    verbs: [get, patch]
-  {{- end }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }}}
-subjects:
-  - {kind: ServiceAccount, name: {{ $name | quote }}, namespace: {{ .Release.Namespace | quote }}}
+{{- include "flobc.hookAccount" (merge (dict "rules" (include "flobc.reconfigurationRules" (dict "root" . "protected" $protected))) $ids) }}
 {{- /* Before Helm changes pods, validators approve the values. Afterwards, Helm waits until a block carries them out. */}}
 {{- range $step, $when := dict "approve" "pre-upgrade,pre-rollback" "await" "post-upgrade,post-rollback" }}
 {{- with $ }}
@@ -58,14 +35,12 @@ kind: Job
 metadata:
   name: {{ include "flobc.name" . }}-{{ $step }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- merge (dict "helm.sh/hook" $when "helm.sh/hook-weight" "-3" "helm.sh/hook-output-log-policy" "hook-failed") $hook | toYaml | nindent 4 }}
+  annotations: {{- include "flobc.hook" (dict "events" $when "weight" -3) | nindent 4 }}
 spec:
   {{- include "flobc.job" . | nindent 2 }}
   podFailurePolicy: {{- include "flobc.refusal" "reconfiguration" | nindent 4 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" (dict "root" . "role" "reconfiguration" "token" true) | nindent 6 }}
+    {{- include "flobc.pod" (merge (dict "token" true "sidecar" "native") $ids) | nindent 4 }}
       restartPolicy: Never
       containers:
         - name: reconfiguration
@@ -108,7 +83,8 @@ spec:
           configMap: {name: {{ include "flobc.chainMap" . | quote }}}
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: {{ .Values.genesis.tmpSize }}} # keeps secret keys off the disk
-        {{- include "flobc.accessVolumes" $validator | nindent 8 }}
+        {{- /* In Argo CD's first sync these Secrets may not exist yet. The Job reads them only to change the chain. */}}
+        {{- include "flobc.accessVolumes" (merge (dict "optional" true) $validator) | nindent 8 }}
         {{- with $data }}
         {{- . | nindent 8 }}
         {{- end }}

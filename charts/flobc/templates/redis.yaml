@@ -23,9 +23,7 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" $ids | nindent 6 }}
+    {{- include "flobc.pod" $ids | nindent 4 }}
       terminationGracePeriodSeconds: 30
       containers:
         - name: redis

@@ -1,67 +1,41 @@
+{{/* The rights of the Job. */}}
+{{- define "flobc.scaleRules" -}}
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [{{ include "flobc.name" . }}-scale]
+  verbs: [get, patch]
+- apiGroups: [apps]
+  resources: [statefulsets/scale]
+  resourceNames: [{{ include "flobc.name" . }}-trainer]
+  verbs: [patch]
+- apiGroups: [apps]
+  resources: [deployments/scale]
+  resourceNames: [{{ include "flobc.name" . }}-ledger]
+  verbs: [patch]
+{{- end -}}
+
 {{- if eq .Values.scaling "external" -}}
 {{- $name := printf "%s-scale" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "scale" -}}
 {{- /* The release does not contain the number of pods, because every upgrade would restore it. This Job sets it if
        the values have changed, and records them in annotations of the ConfigMap. */ -}}
-{{- $hook := dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
-{{- $early := merge (dict "helm.sh/hook-weight" "-10") $hook -}}
-{{- $late := merge (dict "helm.sh/hook-weight" "-5") $hook -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-automountServiceAccountToken: false
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-rules:
-  - apiGroups: [""]
-    resources: [configmaps]
-    resourceNames: [{{ $name | quote }}]
-    verbs: [get, patch]
-  - apiGroups: [apps]
-    resources: [statefulsets/scale]
-    resourceNames: [{{ include "flobc.name" . }}-trainer]
-    verbs: [patch]
-  - apiGroups: [apps]
-    resources: [deployments/scale]
-    resourceNames: [{{ include "flobc.name" . }}-ledger]
-    verbs: [patch]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $early | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }}}
-subjects:
-  - {kind: ServiceAccount, name: {{ $name | quote }}, namespace: {{ .Release.Namespace | quote }}}
+{{- include "flobc.hookAccount" (merge (dict "rules" (include "flobc.scaleRules" .)) $ids) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- toYaml $late | nindent 4 }}
+  annotations: {{- include "flobc.roleHook" (merge (dict "weight" -5) $ids) | nindent 4 }}
 spec:
   {{- include "flobc.job" . | nindent 2 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" (dict "root" . "role" "scale" "token" true) | nindent 6 }}
+    {{- include "flobc.pod" (merge (dict "token" true "sidecar" "none") $ids) | nindent 4 }}
       restartPolicy: Never
       containers:
         - name: scale

@@ -31,13 +31,16 @@ spec:
   ordinals: {start: {{ . }}}
   {{- end }}
   podManagementPolicy: Parallel
+  updateStrategy:
+    {{- toYaml .Values.trainers.updateStrategy | nindent 4 }}
+    {{- if eq .Values.trainers.updateStrategy.type "OnDelete" }}
+    rollingUpdate: null # Kubernetes may have filled it in, and refuses it beside this type
+    {{- end }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain} # a trainer keeps its key when it is scaled up again
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" (dict "root" . "role" "trainer" "party" $set.party) | nindent 6 }}
+    {{- include "flobc.pod" $ids | nindent 4 }}
       {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       shareProcessNamespace: true # as process 1, a program that still starts would miss SIGTERM, and be killed later

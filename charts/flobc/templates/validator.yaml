@@ -35,9 +35,7 @@ spec:
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
-    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
-    spec:
-      {{- include "flobc.pod" (dict "root" . "role" "validator" "party" $set.party) | nindent 6 }}
+    {{- include "flobc.pod" $ids | nindent 4 }}
       {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       shareProcessNamespace: true # as process 1, a program that still starts would miss SIGTERM, and be killed later

@@ -18,7 +18,7 @@ from typing import Any
 
 from kubernetes.client.exceptions import ApiException
 
-from flobc.adapters.kubernetes.client import SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
+from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
 from flobc.adapters.kubernetes.pod_problems import describe_problem
 from flobc.errors import UsageError
 from flobc.ports.sites import EXIT_NO_PROXY, EXIT_NOT_ISOLATED, PROXY_PORT, Assignment, Proxy
@@ -141,7 +141,8 @@ class PodRunner:
         return self._proxy.list_refusals()
 
     def _refresh(self) -> None:
-        selector = ",".join(f"{key}={value}" for key, value in self._template["metadata"]["labels"].items())
+        # Not by the labels of the values, which an upgrade may change while the earlier pods still run.
+        selector = ",".join(f"{key}={self._template['metadata']['labels'][key]}" for key in (INSTANCE, COMPONENT))
         with in_our_words(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
             pods = self._core.list_namespaced_pod(
                 self._site.namespace, label_selector=selector, _request_timeout=TIMEOUT_S

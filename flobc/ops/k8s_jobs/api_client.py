@@ -20,7 +20,13 @@ from flobc.errors import TransientError, UsageError
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 DEFAULT_ADDRESS = "https://kubernetes.default.svc"
-KEEP = {"helm.sh/resource-policy": "keep"}
+KEEP = {
+    "helm.sh/resource-policy": "keep",
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
+}
+"""Annotations of what a Job stores. Argo CD may take each object with the release's label for one of its own. It would
+then prune the keys, or call the release out of sync for ever, because no manifest contains them."""
 ANSWER_S = 30
 RETRY_S = 1.0
 
@@ -74,8 +80,8 @@ class NamespaceClient:
         *,
         immutable: bool = True,
     ) -> None:
-        """Store a new object that Helm keeps when the release is uninstalled."""
-        labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
+        """Store a new object with the labels in LABELS (JSON). It outlives the release."""
+        labels = json.loads(os.environ["LABELS"])
         body = {
             "apiVersion": "v1",
             "kind": "ConfigMap" if kind == "configmaps" else "Secret",

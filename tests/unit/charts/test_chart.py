@@ -109,7 +109,7 @@ def test_every_pod_is_restricted(example: str) -> None:
         assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}, name
         assert not {"hostNetwork", "hostPID", "hostIPC"} & pod.keys(), name
         for volume in pod.get("volumes", []):
-            kinds = {"configMap", "secret", "emptyDir", "persistentVolumeClaim"}
+            kinds = {"configMap", "secret", "emptyDir", "persistentVolumeClaim", "projected"}
             assert len(kinds & volume.keys()) == 1, f"{name}: {volume}"
         for container in list_containers(pod):
             context = container["securityContext"]
@@ -256,8 +256,7 @@ def test_every_selector_finds_the_pods_of_one_role(example: str) -> None:
             actual = {labels["app.kubernetes.io/component"] for _, labels, _ in pods if matches(selector, labels)}
             assert actual == {item["metadata"]["labels"]["app.kubernetes.io/component"]}
     for name, labels, _ in pods:
-        is_test = labels["app.kubernetes.io/component"] == "test"
-        assert is_test or "helm.sh/chart" not in labels, f"{name} would restart with every version of the chart"
+        assert "helm.sh/chart" not in labels, f"{name} would restart with every version of the chart"
         assert labels["app.kubernetes.io/name"] == "flobc", name
 
 

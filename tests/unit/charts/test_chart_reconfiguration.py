@@ -16,7 +16,6 @@ from tests.support.chart import (
     get_environment,
     get_pod,
     list_names,
-    load_chart,
     load_values,
     render,
     render_example,
@@ -82,14 +81,18 @@ def test_approvals_are_sent_with_a_validators_access_to_kafka() -> None:
 
 def test_a_release_that_did_not_create_its_chain_approves_nothing() -> None:
     genesis = {"create": False, "existingConfigMap": "chain", "invitation": {"existingSecret": "invitation"}}
-    assert not list_names(render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}}), "Job")
-    assert not list_names(render_example("invited"), "Job")
+    for items in (
+        render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}}),
+        render_example("invited"),
+    ):
+        assert list_names(items, "Job") == {"r1-flobc-check-0"}
 
 
 def test_a_release_that_did_not_create_its_chain_checks_it_before_an_upgrade(tmp_path, capsys) -> None:
     """CHAIN-31."""
-    files = load_chart().render(load_values("invited"), name="r1", namespace="prod", is_upgrade=True)
-    account, _, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
+    items = render_example("invited")  # Argo CD renders each upgrade as an install
+    account = find(items, "ServiceAccount", "r1-flobc-check")
+    job = find(items, "Job", "r1-flobc-check-0")
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
     pod = job["spec"]["template"]["spec"]
     assert pod["serviceAccountName"] == account["metadata"]["name"]
@@ -105,8 +108,7 @@ def test_a_release_that_did_not_create_its_chain_checks_it_before_an_upgrade(tmp
 def test_an_upgrade_also_checks_the_images_beside_that_of_a_task() -> None:
     """CHAIN-31: a task's image keeps its version when the chart's changes."""
     values = {"image": {"tag": "9.0.0", "references": {"trainer": "task:1", "validator": "task:1"}}}
-    files = load_chart().render(values, name="r1", namespace="prod", is_upgrade=True)
-    _, _, job = yaml.safe_load_all(files["flobc/templates/upgrade-check.yaml"])
+    _, job = yaml.safe_load_all(render_files(values)["upgrade-check.yaml"])
     assert [each["image"] for each in job["spec"]["template"]["spec"]["containers"]] == ["flobc-ledger:9.0.0"]
 
 

@@ -38,11 +38,14 @@ def test_a_single_broker_does_not_block_a_drain() -> None:
     assert "r1-flobc-kafka" not in list_names(render_example("default"), "PodDisruptionBudget")
 
 
-def test_an_own_affinity_replaces_that_of_the_brokers() -> None:
+def test_brokers_stay_apart_with_an_affinity_of_the_values() -> None:
     terms = [{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]
     own = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}
     items = render({"kafka": {"bundled": {"replicas": 3, "affinity": own}}})
-    assert get_pod(items, "r1-flobc-kafka")["affinity"] == own
+    assert (
+        get_pod(items, "r1-flobc-kafka")["affinity"]
+        == own | get_pod(render_example("replicated"), "r1-flobc-kafka")["affinity"]
+    )
 
 
 def test_every_shipped_broker_lets_the_system_choose_its_socket_buffers() -> None:

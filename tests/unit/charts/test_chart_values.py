@@ -214,7 +214,8 @@ def test_a_party_may_run_an_explorer_and_nothing_else() -> None:
     """Of another party's chain: it asks that one's ledgers, and needs no server and no key."""
     items = render_example("explorer")
     assert list_names(items, "Deployment") == {"r1-flobc-explorer"}
-    assert not list_names(items, "StatefulSet") | list_names(items, "Job") | list_names(items, "Secret")
+    assert not list_names(items, "StatefulSet") | list_names(items, "Secret")
+    assert list_names(items, "Job") == {"r1-flobc-check-0"}
     assert list_names(items, "Pod") == {"r1-flobc-test-chain"}
     environment = get_environment(get_pod(items, "r1-flobc-explorer"))
     assert environment["FLOBC_LEDGERS"].split(",") == load_values("explorer")["ledgers"]["external"]
@@ -282,9 +283,10 @@ def test_rules_and_boards_come_from_files(tmp_path: Path) -> None:
     board = find(items, "ConfigMap", "r1-flobc-dashboard-round")
     assert json.loads(board["data"]["round.json"]) == {"title": "{{round}}"}
     assert board["metadata"]["labels"]["grafana_dashboard"] == "1"
-    boards = find(items, "ConfigMap", "r1-flobc-grafana-boards")["data"]
-    assert boards["round.json"] == board["data"]["round.json"]
-    assert boards.keys() == {"round.json", *(path.name for path in (CHART / "files" / "dashboards").iterdir())}
+    (volume,) = [volume for volume in get_pod(items, "r1-flobc-grafana")["volumes"] if volume["name"] == "boards"]
+    maps = [find(items, "ConfigMap", source["configMap"]["name"]) for source in volume["projected"]["sources"]]
+    mounted = {name for each in maps for name in each["data"]}
+    assert mounted == {"round.json", *(path.name for path in (CHART / "files" / "dashboards").iterdir())}
     rules = find(items, "ConfigMap", "r1-flobc-prometheus")["data"]["stalled.rules.yaml"]
     assert yaml.safe_load(rules)["groups"][0]["name"] == "stalled"
     old, new = (find(each, "Deployment", "r1-flobc-prometheus") for each in (render_example("everything"), items))

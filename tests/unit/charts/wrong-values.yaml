@@ -167,3 +167,30 @@
     validators: {replicas: 0}
     ledgers: {replicas: 0, external: ["ledger:7000"]}
     genesis: {create: false, existingConfigMap: chain}
+# What a platform team sets:
+- {names: commonLabels, values: {commonLabels: {app.kubernetes.io/instance: another}}}
+- {names: jobs.podLabels, values: {jobs: {podLabels: {app.kubernetes.io/component: ledger}}}}
+- {names: serviceAccount.annotations, values: {serviceAccount: {name: ours, annotations: {a: b}}}}
+- names: archive.serviceAccount.annotations
+  values: {serviceAccount: {name: ours}, archive: {serviceAccount: {annotations: {a: b}}}}
+- names: trainers.updateStrategy.rollingUpdate
+  values: {trainers: {updateStrategy: {type: OnDelete, rollingUpdate: {maxUnavailable: 5}}}}
+- {names: extraObjects, values: {extraObjects: [{kind: Secret}]}}
+- {names: extraObjects, values: {extraObjects: ["kind: [Secret"]}}
+- names: extraObjects
+  values: {image: {pullSecrets: [registry]}, extraObjects: [{apiVersion: v1, kind: Secret, metadata: {name: registry}}]}
+- names: extraObjects
+  values:
+    validators: {existingKeysSecret: keys}
+    extraObjects: [{apiVersion: external-secrets.io/v1, kind: ExternalSecret, metadata: {name: a}, spec: {target: {name: keys}}}]
+- names: extraObjects
+  values: {data: {existingClaim: sets}, extraObjects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: sets}}]}
+- {names: kafka.external, values: {kafka: {external: {topicPrefix: team.}}}}
+- {names: kafka.external.oauth, values: {kafka: {external: {oauth: {audience: kafka}}}}}
+- names: kafka.external.saslMechanism
+  values: {kafka: {mode: external, external: {address: "kafka:9093", security: sasl_ssl, saslMechanism: OAUTHBEARER}}}
+- names: kafka.external.ca.existingSecret
+  values: {kafka: {mode: external, external: {address: "kafka:9092", ca: {existingSecret: cluster-ca}}}}
+- names: redis.external.ca.key
+  values: {redis: {mode: external, external: {address: "redis:6379", tls: true, ca: {existingSecret: ca, key: ""}}}}
+- {names: grpc.ca.existingSecret, values: {grpc: {ca: {existingSecret: ca}}}}

@@ -1,19 +1,11 @@
 {{- if include "flobc.takesPart" . -}}
 {{- $name := printf "%s-test-servers" (include "flobc.name" .) -}}
-{{- $ids := dict "root" . "role" "test" -}}
 {{- $ledger := dict "root" . "role" "ledger" -}}
 # The test uses a ledger's credentials. It writes to a temporary topic of the bundled Kafka; an external Kafka allows
 # ledgers only to read, so the test reads the chain's log there.
 apiVersion: v1
 kind: Pod
-metadata:
-  name: {{ $name | quote }}
-  labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation # keep the pod until the next test, because Helm 3 reads the logs after deleting
-spec:
-  {{- include "flobc.pod" $ids | nindent 2 }}
+{{ include "flobc.testPod" (dict "root" . "name" $name) }}
   restartPolicy: Never
   activeDeadlineSeconds: 300
   containers:

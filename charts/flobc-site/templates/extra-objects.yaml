@@ -1,0 +1,4 @@
+{{- range include "site.extraObjects" . | fromYamlArray }}
+---
+{{ toYaml . }}
+{{- end }}

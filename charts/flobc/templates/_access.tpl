@@ -1,0 +1,130 @@
+{{/* How a role logs in at Kafka, at Redis and at other services. Each Secret is mounted at /secrets/PLACE. */}}
+
+{{/* The variable with the file of a server's CA; nothing if the system's CAs apply. Takes server, ca: its values, and
+     secret: the role's own Secret. */}}
+{{- define "flobc.caVariable" -}}
+{{- if and .ca.key (or .ca.existingSecret .secret) }}
+- {name: FLOBC_{{ upper .server }}_CA, value: /secrets/{{ .server }}{{ if .ca.existingSecret }}-ca{{ end }}/{{ .ca.key }}}
+{{- end }}
+{{- end -}}
+
+{{/* A role's certificate for mutual TLS between services. Takes root and role. */}}
+{{- define "flobc.grpcAccess" -}}
+{{- with get .root.Values.grpc.tls .role }}
+{{- include "flobc.caVariable" (dict "server" "grpc" "ca" $.root.Values.grpc.ca "secret" .) }}
+- {name: FLOBC_GRPC_CERTIFICATE, value: /secrets/grpc/tls.crt}
+- {name: FLOBC_GRPC_KEY, value: /secrets/grpc/tls.key}
+{{- end }}
+{{- end -}}
+
+{{/* A role's settings for an external Kafka. Their values may contain $(FLOBC_INDEX). Takes root and role. */}}
+{{- define "flobc.kafkaAccess" -}}
+{{- $kafka := .root.Values.kafka.external -}}
+{{- $own := get $kafka .role -}}
+{{- with $kafka.topicPrefix }}
+- {name: FLOBC_KAFKA_TOPIC_PREFIX, value: {{ . | quote }}}
+{{- end }}
+{{- if ne $kafka.security "plaintext" }}
+- {name: FLOBC_KAFKA_SECURITY, value: {{ $kafka.security | quote }}}
+{{- end }}
+{{- with $kafka.saslMechanism }}
+- {name: FLOBC_KAFKA_SASL_MECHANISM, value: {{ . | quote }}}
+{{- end }}
+{{- if $kafka.oauth.audience }}
+- {name: FLOBC_KAFKA_TOKEN_FILE, value: /secrets/kafka-token/token}
+{{- else if hasPrefix "sasl" $kafka.security }}
+- {name: FLOBC_KAFKA_USER, value: {{ $own.user | quote }}}
+- {name: FLOBC_KAFKA_PASSWORD_FILE, value: {{ printf "/secrets/kafka/%s" $own.passwordKey | quote }}}
+{{- end }}
+{{- with $kafka.oauth.tokenUrl }}
+- {name: FLOBC_KAFKA_TOKEN_URL, value: {{ . | quote }}}
+{{- end }}
+{{- with $kafka.oauth.scope }}
+- {name: FLOBC_KAFKA_TOKEN_SCOPE, value: {{ . | quote }}}
+{{- end }}
+{{- with $kafka.oauth.extensions }}
+{{- $pairs := list }}
+{{- range $name, $value := . }}{{ $pairs = append $pairs (printf "%s=%s" $name $value) }}{{ end }}
+- {name: FLOBC_KAFKA_SASL_EXTENSIONS, value: {{ join "," $pairs | quote }}}
+{{- end }}
+{{- if hasSuffix "ssl" $kafka.security }}
+{{- include "flobc.caVariable" (dict "server" "kafka" "ca" $kafka.ca "secret" $own.existingSecret) }}
+{{- end }}
+{{- if eq $kafka.security "ssl" }}
+- {name: FLOBC_KAFKA_CERTIFICATE, value: /secrets/kafka/{{ $kafka.certificateKey }}}
+- {name: FLOBC_KAFKA_KEY, value: /secrets/kafka/{{ $kafka.privateKeyKey }}}
+{{- end }}
+{{- end -}}
+
+{{/* A ledger's settings for Redis. */}}
+{{- define "flobc.redisAccess" -}}
+{{- $redis := .Values.redis.external -}}
+- {name: FLOBC_REDIS, value: {{ include "flobc.redisAddress" . | quote }}}
+{{- with $redis.user }}
+- {name: FLOBC_REDIS_USER, value: {{ . | quote }}}
+{{- end }}
+{{- if and $redis.existingSecret $redis.password }}
+- {name: FLOBC_REDIS_PASSWORD_FILE, value: /secrets/redis/password}
+{{- end }}
+{{- if $redis.sentinel.password }}
+- {name: FLOBC_REDIS_SENTINEL_PASSWORD_FILE, value: /secrets/redis/sentinel-password}
+{{- end }}
+{{- if $redis.tls }}
+{{- include "flobc.caVariable" (dict "server" "redis" "ca" $redis.ca "secret" $redis.existingSecret) }}
+{{- end }}
+{{- if $redis.clientCertificate }}
+- {name: FLOBC_REDIS_CERTIFICATE, value: /secrets/redis/tls.crt}
+- {name: FLOBC_REDIS_KEY, value: /secrets/redis/tls.key}
+{{- end }}
+{{- end -}}
+
+{{/* The volumes with a role's credentials, by their place. Takes root and role, and optionally servers: those that the
+     pod uses, and optional: true if it may start without the Secrets. Returns YAML. */}}
+{{- define "flobc.accessSecrets" -}}
+{{- $values := .root.Values -}}
+{{- $kafka := $values.kafka.external -}}
+{{- $logins := dict -}}
+{{- if and (ne $kafka.security "plaintext") (hasKey $kafka .role) -}}
+{{- $_ := set $logins "kafka" (merge (pick (get $kafka .role) "existingSecret") (dict "ca" $kafka.ca "audience" $kafka.oauth.audience)) -}}
+{{- end -}}
+{{- if eq .role "ledger" -}}
+{{- $_ := set $logins "redis" $values.redis.external -}}
+{{- end -}}
+{{- with get $values.grpc.tls .role -}}
+{{- $_ := set $logins "grpc" (dict "existingSecret" . "ca" $values.grpc.ca) -}}
+{{- end -}}
+{{- range $server := .servers | default (list "kafka" "redis" "grpc") -}}
+{{- $login := get $logins $server | default dict -}}
+{{- with $login.existingSecret }}
+{{ $server }}:
+  secret: {secretName: {{ . | quote }}, defaultMode: 0440{{ if $.optional }}, optional: true{{ end }}}
+{{- end }}
+{{- with ($login.ca).existingSecret }}
+{{ $server }}-ca:
+  secret:
+    secretName: {{ . | quote }}
+    items: [{key: {{ $login.ca.key | quote }}, path: {{ $login.ca.key | quote }}}] # the Secret may also hold the CA's private key
+    {{- if $.optional }}
+    optional: true
+    {{- end }}
+{{- end }}
+{{- with $login.audience }}
+{{ $server }}-token:
+  projected:
+    sources: [{serviceAccountToken: {audience: {{ . | quote }}, path: token}}]
+{{- end }}
+{{- end -}}
+{{- end -}}
+
+{{- define "flobc.accessMounts" -}}
+{{- range $place, $_ := include "flobc.accessSecrets" . | fromYaml }}
+- {name: secret-{{ $place }}, mountPath: /secrets/{{ $place }}, readOnly: true}
+{{- end }}
+{{- end -}}
+
+{{- define "flobc.accessVolumes" -}}
+{{- range $place, $source := include "flobc.accessSecrets" . | fromYaml }}
+- name: secret-{{ $place }}
+  {{- toYaml $source | nindent 2 }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,4 @@
+{{- range include "flobc.extraObjects" . | fromYamlArray }}
+---
+{{ toYaml . }}
+{{- end }}
