@@ -53,7 +53,7 @@ class ChartBrokers:
         indices = indices or tuple(range(len(self.nodes)))
         for index in indices:
             pod = self._folder / str(index)
-            for name in ("config", "tmp", "var/lib/kafka"):
+            for name in ("config", "tmp", "kafka"):
                 (pod / name).mkdir(parents=True, exist_ok=True)
             for name, text in self._files.items():
                 (pod / "config" / name).write_text(self._translate(text, index))
@@ -92,7 +92,7 @@ class ChartBrokers:
             "/opt/kafka/libs": str(fetch_jars()),
             ":9092": f":{self._port}",
             ":9093": f":{self._controller_port}",
-            **{path: f"{pod}{path}" for path in ("/config/", "/tmp/", "/var/lib/kafka")},
+            **{path: f"{pod}{path}" for path in ("/config/", "/tmp/", "/kafka/")},
         }
         text = text.replace("://:", f"://{_NETWORK}{index}:")  # each broker listens on its own address
         text = re.sub("|".join(map(re.escape, local)), lambda match: local[match[0]], text)

@@ -27,7 +27,7 @@ data:
     {{- end }}
     controller.listener.names=CONTROLLER
     listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
-    log.dirs=/var/lib/kafka/data
+    log.dirs=/kafka/data
     default.replication.factor={{ $replicas }}
     min.insync.replicas={{ $inSync }}
     offsets.topic.replication.factor={{ $replicas }}
@@ -55,13 +55,13 @@ data:
         echo "node.id=$((FLOBC_INDEX + 1))"
         echo "advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://{{ ternary "$host" "localhost" $isReplicated }}:9093"
     } >/tmp/server.properties
-    if [ ! -e /var/lib/kafka/data/meta.properties ]; then
-        echo {{ $replicas }} >/var/lib/kafka/replicas
+    if [ ! -e /kafka/data/meta.properties ]; then
+        echo {{ $replicas }} >/kafka/replicas
         java -XX:TieredStopAtLevel=1 -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format {{ if not $isReplicated }}--standalone {{ end }}--ignore-formatted \
             -t {{ $cluster }} -c /tmp/server.properties
     fi
     # Volumes outlive a release. With another number of brokers, this one would form a second Kafka beside the others.
-    replicas=$(cat /var/lib/kafka/replicas 2>/dev/null || echo 1)
+    replicas=$(cat /kafka/replicas 2>/dev/null || echo 1)
     if [ "$replicas" != {{ $replicas }} ]; then
         echo "This volume belongs to a Kafka with kafka.bundled.replicas=$replicas; restore that value." >&2
         exit 2
@@ -139,7 +139,8 @@ spec:
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           resources: {{- toYaml .Values.kafka.bundled.resources | nindent 12 }}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/kafka}
+            # Not above a volume that the image declares, because the runtime would mount a folder of the node there.
+            - {name: data, mountPath: /kafka}
             - {name: config, mountPath: /config, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
