@@ -10,14 +10,19 @@ SKIPS ?=
 ARGS ?=
 TAG ?= 1.0.0
 TRAINERS ?= 6
+VALIDATORS ?=
+# The name of the kind cluster.
+CLUSTER ?= flobc
 PLAN ?= examples/load/release.yaml
 FLOWER_VENV ?= .venv-flower
 BIN := $(VENV)/bin
 READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
-IMAGES := $(foreach role,ledger explorer validator trainer site,flobc-$(role):$(TAG))
+CHART_ROLES := ledger explorer validator trainer
+ROLES ?= $(CHART_ROLES) site
+IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster release-check version cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -86,6 +91,16 @@ zoo: $(READY) ## train every model of docs/reference/tested-models.md; installs 
 e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/development/test-cluster.md)
 	@$(PYTEST) -s -o faulthandler_timeout=1800 -m cluster $(or $(FILES),tests/cluster) $(PYTEST_OPTIONS)
 
+# It has its own cluster and kubeconfig, so it leaves those of kind-up alone. No test may be skipped.
+e2e-kind: export KUBECONFIG = $(CURDIR)/build/e2e-kind.kubeconfig
+e2e-kind: $(READY) ## the first install and skaffold, on a new kind cluster with the real images
+	@command -v skaffold >/dev/null || { echo "make e2e-kind needs skaffold, and there is none on the PATH: install it and try again." >&2; exit 1; }
+	@mkdir -p build
+	@trap 'kind delete cluster --name flobc-e2e; rm -f "$$KUBECONFIG"' EXIT; trap 'exit 130' INT TERM; \
+	$(MAKE) --no-print-directory images ROLES="$(CHART_ROLES)" ARGS= && \
+	$(MAKE) --no-print-directory kind-up CLUSTER=flobc-e2e && \
+	$(MAKE) --no-print-directory e2e-cluster SKIPS=/dev/null FILES="$(patsubst %,tests/cluster/test_%.py,original_images first_install skaffold)"
+
 release-check: $(READY) ## every check that exists; resumes after the parts that have passed; PARTS="soak zoo" chooses
 	@$(BIN)/python -m tools.release_check $(PARTS)
 
@@ -129,28 +144,34 @@ charts: $(READY) ## what is made from charts/: its descriptions and k8s/rendered
 dashboards: $(READY) ## Grafana's boards, made by tools/dashboards
 	@$(BIN)/python -m tools.dashboards
 
+# With Docker's containerd store, kind load can fail on an image that has attestations.
 images: ## the services' images, in the Docker engine here: make images TAG=mine
-	@for role in ledger explorer validator trainer site; do docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
+	@for role in $(ROLES); do BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
 
-kind-up: ## a Kubernetes cluster of Docker containers, with the images in it; builds missing images
+kind-up: ## a Kubernetes cluster in Docker, with the images in it; builds missing images
 	@for program in docker kind kubectl helm; do command -v $$program >/dev/null || { echo "make kind-up needs $$program, and there is none on the PATH: install it and try again." >&2; exit 1; }; done
-	@docker image inspect $(IMAGES) >/dev/null 2>&1 || $(MAKE) --no-print-directory images
-	@if kind get clusters | grep -qx flobc; then kind export kubeconfig --name flobc; else kind create cluster --name flobc --config k8s/kind.yaml; fi
-	@kind load docker-image --name flobc $(IMAGES)
+	@docker info >/dev/null 2>&1 || { echo "make kind-up needs a running Docker engine, and docker info fails: start Docker, or get the right to use it, and try again." >&2; exit 1; }
+	@docker info --format '{{.MemTotal}}' | awk '$$1 < 6 * 2^30 {printf "Docker has %.1f GiB of memory, so some pods may not start; give it 8 GiB.\n", $$1 / 2^30}' >&2
+	@docker image inspect $(IMAGES) >/dev/null 2>&1 || $(MAKE) --no-print-directory images ROLES="$(CHART_ROLES)" ARGS=
+	@if kind get clusters | grep -qx $(CLUSTER); then kind export kubeconfig --name $(CLUSTER); else kind create cluster --name $(CLUSTER) --config k8s/kind.yaml --wait 5m; fi
+	@kind load docker-image --name $(CLUSTER) $(IMAGES)
 
 up: ## install or upgrade the chart in the cluster that kubectl speaks to, and wait for the first block
 	@kubectl apply -f k8s/namespace.yaml
 	@helm upgrade --install flobc charts/flobc -n flobc -f k8s/values-kind.yaml --set scaling=external,monitoring.bundled.enabled=true,image.tag=$(TAG) $(ARGS)
 	@sh k8s/wait.sh
 
-scale: $(READY) ## another number of trainers there: make scale TRAINERS=6
-	@$(BIN)/flobc ops scale --trainers $(TRAINERS) -n flobc --release flobc $(ARGS)
+scale: $(READY) ## another ratio there, while the chain trains: make scale TRAINERS=6 VALIDATORS=2
+	@$(BIN)/flobc ops scale --trainers $(TRAINERS) $(if $(VALIDATORS),--validators $(VALIDATORS)) -n flobc --release flobc --chart charts/flobc $(ARGS)
 
 load: $(READY) ## measure it by a plan: make load PLAN=examples/load/release.yaml
 	@$(BIN)/flobc ops load-test $(PLAN) --out .bench/load -n flobc --release flobc --chart charts/flobc $(ARGS)
 
 down: ## uninstall it; keys, chain and volumes stay
 	@helm uninstall flobc -n flobc
+
+kind-down: ## delete the kind cluster, and the chain with it
+	@kind delete cluster --name $(CLUSTER)
 
 lock: $(READY) ## resolve the dependencies anew: make lock ARGS="--upgrade"
 	@PATH="$(BIN):$$PATH" $(BIN)/python tools/lock.py $(ARGS)

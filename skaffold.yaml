@@ -1,5 +1,10 @@
-# Build the images, deploy the chart, verify the chain:
-#   skaffold run -p kind -n flobc          skaffold dev -p kind,dev -n flobc          skaffold verify -n flobc
+# Build the images and install the chart in the cluster that kubectl uses:
+#   skaffold run
+# Verify its chain. skaffold finds the images of the last build in its cache:
+#   skaffold build --quiet | skaffold verify --build-artifacts -
+# Install it, copy each changed Python file into the running pods, and uninstall it at Ctrl-C:
+#   skaffold dev
+# If the cluster is not on this machine, add --default-repo REGISTRY to each command.
 apiVersion: skaffold/v4beta13
 kind: Config
 metadata:
@@ -16,16 +21,16 @@ build:
       docker: {dockerfile: services/Dockerfile, target: trainer}
     - image: flobc-explorer
       docker: {dockerfile: services/Dockerfile, target: explorer}
-  local: {push: false, useBuildkit: true}
-manifests:
-  rawYaml: [k8s/namespace.yaml]
+  local: {useDockerCLI: true} # shares its cache with make images
 deploy:
-  kubectl: {}
   helm:
     releases:
       - name: flobc
         chartPath: charts/flobc
         namespace: flobc
+        createNamespace: true
+        skipBuildDependencies: true # the chart has none
+        setValues: {scaling: external} # as in make up, for make scale and make load
         # Each image has a tag of its own, made of what is in it.
         setValueTemplates:
           image.references.ledger: "{{.IMAGE_FULLY_QUALIFIED_flobc_ledger}}"
@@ -46,15 +51,13 @@ portForward:
   - {resourceType: service, resourceName: flobc-explorer, namespace: flobc, port: 80, localPort: 8080}
 profiles:
   - name: kind
-    activation: [{kubeContext: kind-flobc}]
+    activation: [{kubeContext: "^kind-"}]
     patches:
       - {op: add, path: /deploy/helm/releases/0/valuesFiles, value: [k8s/values-kind.yaml]}
-  # Changed Python files are copied into the pods that run, and the service there begins anew.
   - name: dev
+    activation: [{command: dev}]
     patches:
-      - op: add
-        path: /deploy/helm/releases/0/setValues
-        value: {development: true}
+      - {op: add, path: /deploy/helm/releases/0/setValues/development, value: true}
       - op: add
         path: /build/artifacts/0/sync
         value: &sync
@@ -66,37 +69,8 @@ profiles:
             - {src: "services/explorer/**/*.py", strip: services/explorer/, dest: /app}
           hooks:
             after:
-              - container: {command: [sh, -c, kill 1]}
+              # The chart's shell starts the service again. A service that has just crashed needs no signal.
+              - container: {command: [sh, -c, "kill $(cat /tmp/service.pid) || true"]}
       - {op: add, path: /build/artifacts/1/sync, value: *sync}
       - {op: add, path: /build/artifacts/2/sync, value: *sync}
       - {op: add, path: /build/artifacts/3/sync, value: *sync}
-  # One image with a task, for trainers and validators (docs/operate/task-image.md). For your own task, change the folder.
-  - name: task
-    patches:
-      - op: add
-        path: /build/artifacts/-
-        value:
-          image: flobc-task
-          context: examples/minilm-lora
-          requires:
-            - {image: flobc-trainer, alias: TRAINER}
-            - {image: flobc-validator, alias: VALIDATOR}
-          custom:
-            buildCommand: >-
-              flobc ops build-image . --data-dir data/north --tag "$IMAGE" --trainer-image "$TRAINER"
-              --validator-image "$VALIDATOR" $([ "$PUSH_IMAGE" = true ] && echo --push)
-            dependencies: {paths: [.], ignore: [image-values.yaml]}
-      - op: add
-        path: /deploy/helm/releases/0/valuesFiles
-        value: [examples/minilm-lora/image-values.yaml, examples/minilm-lora/parties.yaml]
-      - op: add
-        path: /deploy/helm/releases/0/setValueTemplates/image.references.trainer
-        value: "{{.IMAGE_FULLY_QUALIFIED_flobc_task}}"
-      - op: add
-        path: /deploy/helm/releases/0/setValueTemplates/image.references.validator
-        value: "{{.IMAGE_FULLY_QUALIFIED_flobc_task}}"
-  # For make load, which sets the number of trainers itself.
-  - name: loadtest
-    patches:
-      - {op: add, path: /deploy/helm/releases/0/valuesFiles, value: [k8s/values-kind.yaml]}
-      - {op: add, path: /deploy/helm/releases/0/setValues, value: {scaling: external}}

@@ -1,16 +1,15 @@
-# A whole system in a kind cluster of 4 CPU and 8 GiB; images are loaded into its nodes, not pulled.
-image: {pullPolicy: Never}
+# A whole system in a kind cluster of 4 CPU and 8 GiB.
 ratio: "4:4"
 trainers:
   minIntervalMs: 0  # for make load
   storage: 256Mi
   resources:
-    requests: {cpu: 100m, memory: 320Mi}
+    requests: {cpu: 50m, memory: 320Mi}
     limits: {memory: 736Mi}
 validators:
   storage: 512Mi
   resources:
-    requests: {cpu: 100m, memory: 320Mi}
+    requests: {cpu: 50m, memory: 320Mi}
     limits: {memory: 768Mi}
 ledgers:
   keepBlocks: 5000

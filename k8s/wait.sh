@@ -7,6 +7,12 @@ echo "Waiting for the first block; images may have to be downloaded first."
 kubectl -n flobc rollout status deployment/flobc-ledger --timeout=15m
 kubectl -n flobc exec deployment/flobc-ledger -- python -m flobc.cli.main chain watch 127.0.0.1:7000 --until 1
 
+# A port-forward fails while its pod is not running.
+for pages in explorer grafana; do
+    kubectl -n flobc rollout status deployment/flobc-$pages --timeout=2m ||
+        echo "flobc-$pages is not ready yet. To see why: kubectl -n flobc describe pod -l app.kubernetes.io/component=$pages" >&2
+done
+
 cat <<'END'
 
 The chain is running. Open its pages, each with a command in a terminal of its own:

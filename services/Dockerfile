@@ -14,12 +14,16 @@ FROM ${BASE} AS library
 COPY LICENSE /app/
 COPY flobc /app/flobc
 # Compile here, because containers write no bytecode. Hash-based files make the build reproducible.
-RUN python -m compileall -q --invalidation-mode unchecked-hash /app/flobc
+# Python checks the hashes, because skaffold dev replaces source files.
+RUN python -m compileall -q --invalidation-mode checked-hash /app/flobc
 # Messages name these pages. The symbolic links in flobc/package_data lead to them.
 COPY docs /app/docs
 COPY spec /app/spec
 
 FROM ${BASE} AS runtime
+# Python's official images have no bytecode, so every process would compile the standard library for about a second.
+RUN python -m compileall -q --invalidation-mode unchecked-hash -x '/(site-packages|tests?)/' \
+      "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # A new volume gets the mode of the folder that it is mounted on. As in /tmp, every user id may write there.
 RUN groupadd --gid 10001 flobc && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /tmp flobc && \
     install --directory --mode 1777 /data /chain && \

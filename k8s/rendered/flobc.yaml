@@ -146,6 +146,7 @@ spec:
       - name: explorer
         image: flobc-explorer:1.0.0
         imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc_explorer]
         env:
         - {name: FLOBC_GENESIS, value: /chain/genesis}
         - {name: FLOBC_LEDGERS, value: 'flobc-ledger.flobc.svc:7000'}
@@ -508,6 +509,7 @@ spec:
       - name: ledger
         image: flobc-ledger:1.0.0
         imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc_ledger]
         env:
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
         - {name: FLOBC_LISTEN, value: '[::]:7000'}

@@ -29,9 +29,10 @@ from flobc.adapters.kubernetes.sites import open_site_client
 from flobc.errors import TransientError
 from flobc.site.overview import OVERVIEW, Overview
 from tests.support.cluster.cluster import Cluster
-from tests.support.cluster.engine import BASES, ROOT
+from tests.support.cluster.engine import ROOT
 from tests.support.cluster.release import CHART, PATIENCE_S, Release
 from tests.support.cluster.restrictions import ASSIGNED_USER, CPU_LIMIT, restrict
+from tests.support.images import IMAGES
 
 NAMESPACE = "flobc-sites"
 SITES = ("north", "south", "west")
@@ -159,7 +160,7 @@ def fill_claim(release: Release, folder: Path, site: str) -> None:
     data = {"patients.csv": (folder / f"{site}.csv").read_text(), "other.csv": OTHER_DATA}
     container = {
         "name": "copy",
-        "image": BASES["redis"],
+        "image": IMAGES["redis"].image,
         "command": ["sh", "-c", "cp /from/* /to"],
         "volumeMounts": [{"name": "from", "mountPath": "/from"}, {"name": "to", "mountPath": "/to"}],
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},

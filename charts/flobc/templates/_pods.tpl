@@ -219,6 +219,18 @@ rules:
 {{- end -}}
 {{- end -}}
 
+{{/* The command of a service; a task's image contains two programs. For development, a shell starts the service again
+     after skaffold's hook has ended it, because Kubernetes waits longer before each restart of a container. */}}
+{{- define "flobc.codeCommand" -}}
+{{- if .root.Values.development -}}
+{{- $stop := "trap 'kill $!; wait; exit' TERM" -}}
+{{- $loop := printf "while :; do python -m flobc_%s & echo $! >/tmp/service.pid; wait; sleep 1; done" .role -}}
+[sh, -c, {{ printf "%s; %s" $stop $loop | quote }}]
+{{- else -}}
+[python, -m, flobc_{{ .role }}]
+{{- end -}}
+{{- end -}}
+
 {{- define "flobc.codeMount" -}}
 {{- if .root.Values.development }}
 - {name: code, mountPath: /app}

@@ -41,6 +41,7 @@ spec:
         - name: explorer
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: {{ include "flobc.codeCommand" $ids }}
           env:
             - {name: FLOBC_GENESIS, value: /chain/genesis}
             - {name: FLOBC_LEDGERS, value: {{ include "flobc.ledgerAddresses" . | quote }}}

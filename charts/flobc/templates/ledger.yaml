@@ -41,6 +41,7 @@ spec:
         - name: ledger
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: {{ include "flobc.codeCommand" $ids }}
           env:
             {{- include "flobc.settings" $ids | nindent 12 }}
             - {name: FLOBC_GENESIS, value: /chain/genesis}

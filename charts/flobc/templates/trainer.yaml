@@ -48,7 +48,7 @@ spec:
         - name: trainer
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [python, -m, flobc_trainer] # a task's image contains both programs
+          command: {{ include "flobc.codeCommand" $ids }}
           env:
             {{- include "flobc.learnerSettings" (dict "root" . "role" "trainer" "party" $set.party) | nindent 12 }}
             - {name: FLOBC_SHARDS, value: {{ (empty $set.party | ternary .Values.data.shards 1) | quote }}}

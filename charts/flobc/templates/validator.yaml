@@ -48,7 +48,7 @@ spec:
         - name: validator
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [python, -m, flobc_validator] # a task's image contains both programs
+          command: {{ include "flobc.codeCommand" $ids }}
           env:
             {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "party" $set.party) | nindent 12 }}
             - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}

@@ -43,6 +43,14 @@ class Cluster:
     def build_kubectl(self) -> list[str]:
         return ["kubectl", "--kubeconfig", str(self.kubeconfig)]
 
+    def build_environment(self, folder: Path, **programs: str) -> dict[str, str]:
+        """The environment of a user's shell for this cluster. ``folder`` gets links to Helm and ``programs``."""
+        for name, path in {"helm": self.helms[max(self.helms)], **programs}.items():
+            (folder / name).symlink_to(path)
+        # Otherwise a make in a test would inherit the ARGS of the make that runs the tests.
+        own = {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "ARGS")}
+        return own | {"KUBECONFIG": str(self.kubeconfig), "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
+
     def read(self, *arguments: str) -> dict[str, Any]:
         """What ``kubectl get`` finds."""
         actual: dict[str, Any] = json.loads(self.kubectl("get", *arguments, "--output", "json"))

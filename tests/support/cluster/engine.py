@@ -1,8 +1,7 @@
 """A Docker engine for tests, and in it FLoBC's images, built as everybody builds them.
 
 An engine that answers is taken (DOCKER_HOST says where), else one is started where ``dockerd`` is installed. An image
-that nobody can fetch here, such as the Python that FLoBC's images begin with, is replaced by a stand-in from Debian's
-packages.
+that cannot be downloaded is replaced by a stand-in (``stand_ins.py``).
 """
 
 from __future__ import annotations
@@ -11,27 +10,23 @@ import os
 import re
 import shutil
 import subprocess
-import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.detached_processes import DetachedProcess
-from flobc.ops.local.kafka import KAFKA_VERSION, fetch_jars
 from flobc.version import __version__
 from tests.support.cluster.binaries import get_cache
-from tests.support.cluster.cpu_torch import install_torch, serve_index
+from tests.support.cluster.cpu_torch import serve_index
+from tests.support.cluster.stand_ins import DEBIAN, LABEL, STAND_INS, prepare_debian, prepare_stand_in
+from tests.support.images import IMAGES
 from tools.setup import find_cpu_wheel
 
 ROOT = Path(__file__).resolve().parents[3]
-STAND_INS = Path(__file__).with_name("images")
-DEBIAN = "localhost/flobc-test/debian:bookworm"
-BASES = {"python": "python:3.11-slim", "redis": "redis:8.2.2", "kafka": f"apache/kafka:{KAFKA_VERSION}"}
 ROLES = ("ledger", "explorer", "validator", "trainer", "site")
 TORCH_VERSION = (ROOT / "requirements" / "torch.txt").read_text().partition("\ntorch==")[2].split()[0]
 _START_S = 60
-_CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 
 
 @dataclass(frozen=True)
@@ -88,15 +83,16 @@ def find_engine() -> Engine | None:
 
 def build_images(engine: Engine) -> list[str]:
     """Build every image that a release needs, and return their names."""
-    for name, image in BASES.items():
-        if not engine.get_image_id(image) and engine.run("pull", "--quiet", image, check=False).returncode:
-            _build_stand_in(engine, name, image)
+    for name in IMAGES:
+        provide_image(engine, name)
     names = []
-    with _provide_torch() as options:
+    with provide_torch() as index:
+        options = ["--network", "host", "--build-arg", f"TORCH_INDEX={index}"] if index else []
         for role in ROLES:
             names.append(f"flobc-{role}:{__version__}")
             engine.build(ROOT / "services" / "Dockerfile", names[-1], ROOT, "--target", role, *options)
-    return [*names, BASES["redis"], BASES["kafka"]]
+    servers = [image.image for name, image in IMAGES.items() if name != "python"]
+    return [*names, *filter(engine.get_image_id, servers)]
 
 
 def _find_client() -> str | None:
@@ -120,34 +116,22 @@ def _answers(client: str, environment: dict[str, str]) -> bool:
 
 
 @contextmanager
-def _provide_torch() -> Iterator[list[str]]:
-    """Yield the build options with which the images get torch for CPUs."""
+def provide_torch() -> Iterator[str]:
+    """Yield the address of an index on this machine with torch for CPUs; empty if PyTorch's own can be reached."""
     if find_cpu_wheel(TORCH_VERSION, []):
-        yield []
+        yield ""
     else:
         with serve_index(TORCH_VERSION) as index:
-            yield ["--network", "host", "--build-arg", f"TORCH_INDEX={index}"]
+            yield index
 
 
-def _build_stand_in(engine: Engine, name: str, image: str) -> None:
-    folder = get_cache() / "stand-ins" / name
-    folder.mkdir(parents=True, exist_ok=True)
+def provide_image(engine: Engine, name: str) -> None:
+    """Download an image of the table, or else build its stand-in, again if the table has changed."""
+    image = IMAGES[name].image
+    labels = engine.run("image", "inspect", "--format", "{{.Config.Labels}}", image, check=False)
+    is_original = labels.returncode == 0 and LABEL not in labels.stdout
+    if is_original or engine.run("pull", "--quiet", image, check=False).returncode == 0 or name not in STAND_INS:
+        return
     if not engine.get_image_id(DEBIAN):
-        _build_debian(engine, folder.parent / "debian")
-    if name == "python":
-        shutil.copy(_CERTIFICATES, folder / _CERTIFICATES.name)
-        shutil.copy(install_torch(TORCH_VERSION) / "lib" / "libstdc++.so.6", folder)
-    if name == "kafka":
-        shutil.copytree(fetch_jars(), folder / "libs", dirs_exist_ok=True)
-    engine.build(STAND_INS / f"{name}.Dockerfile", image, folder)
-
-
-def _build_debian(engine: Engine, folder: Path) -> None:
-    root = folder / "root"
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    subprocess.run(["debootstrap", "--variant=minbase", "bookworm", str(root)], check=True, capture_output=True)
-    with tarfile.open(folder / "rootfs.tar", "w") as archive:
-        archive.add(root, ".")
-    shutil.rmtree(root)
-    engine.build(STAND_INS / "base.Dockerfile", DEBIAN, folder)
+        engine.run("build", "--quiet", "--tag", DEBIAN, str(prepare_debian()))
+    engine.run("build", "--quiet", "--tag", image, str(prepare_stand_in(name)))

@@ -126,6 +126,10 @@ class Node:
             if done.returncode:
                 raise RuntimeError(f"ctr images {' '.join(command)} failed: {done.stderr[-2000:]}")
 
+    def list_images(self) -> list[str]:
+        held = subprocess.run([*self.containerd, "images", "ls", "-q"], capture_output=True, text=True, check=True)
+        return held.stdout.split()
+
     def _kubectl(self) -> list[str]:
         return ["kubectl", "--kubeconfig", str(self.kubeconfig)]
 
@@ -222,8 +226,7 @@ class Node:
 
     def _load_pause_image(self) -> None:
         """The process that holds a pod's network open, made here: a loop that waits and reaps."""
-        held = subprocess.run([*self.containerd, "images", "ls", "-q"], capture_output=True, text=True, check=True)
-        if PAUSE_IMAGE in held.stdout.split():
+        if PAUSE_IMAGE in self.list_images():
             return
         with tempfile.TemporaryDirectory() as name:
             folder = Path(name)

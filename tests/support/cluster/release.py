@@ -169,13 +169,19 @@ class Release:
                 self._ledger_host = self.cluster.read(f"service/{self.name}-ledger", *self._in)["spec"]["clusterIP"]
             yield f"{self._ledger_host}:7000"
             return
-        command = [*self.cluster.build_kubectl(), *self._in, "port-forward", f"service/{self.name}-ledger", ":7000"]
+        with self.forward(f"service/{self.name}-ledger", 7000) as address:
+            yield address
+
+    @contextmanager
+    def forward(self, target: str, port: int) -> Iterator[str]:
+        """``kubectl port-forward`` from a free port, whose address it yields. **Raises** RuntimeError."""
+        command = [*self.cluster.build_kubectl(), *self._in, "port-forward", target, f":{port}"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
             try:
                 assert process.stdout is not None
                 match = _FORWARD.search(process.stdout.readline())
                 if match is None:
-                    raise RuntimeError(f"no ledger of {self.release} can be asked")
+                    raise RuntimeError(f"no pod of {target} can be asked")
                 yield f"127.0.0.1:{match[1]}"
             finally:
                 process.kill()

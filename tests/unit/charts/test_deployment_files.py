@@ -1,5 +1,6 @@
 """What stands around the chart: skaffold.yaml, ``k8s/`` and the Makefile's targets."""
 
+import functools
 import json
 import os
 import re
@@ -10,7 +11,6 @@ from typing import Any
 import pytest
 
 from tests.support.chart import CHART, ROOT, find, list_names, list_pods, render, render_example, yaml
-from tests.support.command_line import parse
 
 SCHEMAS = ROOT / "tests" / "schemas"
 """Schemas of other projects."""
@@ -30,10 +30,8 @@ def patch(config: dict[str, Any], profile: dict[str, Any]) -> dict[str, Any]:
         for key in path:
             place = place[int(key)] if isinstance(place, list) else place[key]
         assert change["op"] == "add"
-        if last == "-":
-            place.append(change["value"])
-        else:
-            place[last] = change["value"]
+        assert last not in place, "a patch must not replace what another one has set"
+        place[last] = change["value"]
     return patched
 
 
@@ -54,7 +52,7 @@ def test_skaffold_s_file_is_valid_under_every_profile() -> None:
 
 def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() -> None:
     config = load_skaffold()
-    assert {profile["name"] for profile in config["profiles"]} == {"kind", "dev", "task", "loadtest"}
+    assert {profile["name"] for profile in config["profiles"]} == {"kind", "dev"}
     roles = {name.removeprefix("flobc-") for name in (each["image"] for each in config["build"]["artifacts"])}
     assert roles == set(yaml.safe_load((CHART / "values.yaml").read_text())["image"]["references"])
     for artifact in config["build"]["artifacts"]:
@@ -67,25 +65,10 @@ def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() ->
             for part in key.split("."):
                 place = place["properties"][part]
         for path in (release["chartPath"], *release.get("valuesFiles", [])):
-            assert (ROOT / path).exists() or path == "examples/minilm-lora/image-values.yaml"  # the build writes it
+            assert (ROOT / path).exists()
         render(release.get("setValues", {}))
-
-
-@pytest.mark.parametrize("push", ["true", "false"])
-def test_skaffold_s_task_profile_gives_the_command_what_skaffold_provides(push: str) -> None:
-    config = load_skaffold()
-    patched = patch(config, next(profile for profile in config["profiles"] if profile["name"] == "task"))
-    artifact = patched["build"]["artifacts"][-1]
-    variables = {each["alias"]: f"{each['image']}:abc" for each in artifact["requires"]}
-    variables |= {"IMAGE": "example.org/flobc-task:def", "PUSH_IMAGE": push}
-    script = f"printf '%s\\n' {artifact['custom']['buildCommand']}"
-    words = subprocess.run(["/bin/sh", "-c", script], env=variables, capture_output=True, text=True, check=True).stdout
-    given = parse(words.split()[1:])
-    assert (given["name"], given["push"]) == (variables["IMAGE"], push == "true")
-    assert (given["trainer_image"], given["validator_image"]) == ("flobc-trainer:abc", "flobc-validator:abc")
-    (release,) = patched["deploy"]["helm"]["releases"]
-    assert release["valuesFiles"][0] == f"{artifact['context']}/image-values.yaml"
-    assert (ROOT / artifact["context"] / "task.py").exists()
+        assert release["createNamespace"], "skaffold runs Helm before any other deployer"
+    functools.reduce(patch, config["profiles"], config)
 
 
 def test_what_skaffold_verifies_by_may_ask_the_ledgers_and_is_restricted() -> None:
@@ -142,6 +125,7 @@ echo "$(basename "$0") $*" >> "$CALLS"
 case "$(basename "$0") $*" in
 "docker image inspect"*) test -e "$CALLS.built" ;;
 "docker build"*) touch "$CALLS.built" ;;
+"docker info --format"*) echo "${MEMORY:-8000000000}" ;;
 *"--until 1") exit "${BLOCKS:-0}" ;;
 esac
 """
@@ -149,7 +133,7 @@ esac
 
 def make(folder: Path, *targets: str, **variables: str) -> tuple[subprocess.CompletedProcess[str], list[str]]:
     """Run make with stand-ins for the programs that change clusters; returns what they were asked for as well."""
-    for name in ("docker", "kind", "kubectl", "helm"):
+    for name in ("docker", "kind", "kubectl", "helm", "skaffold"):
         (folder / name).write_text(STAND_IN)
         (folder / name).chmod(0o755)
     calls = folder / "calls"
@@ -182,6 +166,20 @@ def test_one_command_leads_from_the_sources_to_a_running_chain(tmp_path: Path) -
     assert forwarded <= services
     _, again = make(tmp_path, "kind-up")
     assert not any(call.startswith("docker build") for call in again), "images that are there are used"
+
+
+def test_an_engine_with_little_memory_is_reported(tmp_path: Path) -> None:
+    assert "3.7 GiB" in make(tmp_path, "kind-up", MEMORY="4000000000")[0].stderr
+    assert make(tmp_path, "kind-up")[0].stderr == ""
+
+
+def test_the_test_on_kind_removes_its_own_cluster_also_after_a_failure(tmp_path: Path) -> None:
+    done, calls = make(tmp_path, "e2e-kind", f"VENV={tmp_path}")  # without a Python, so the tests fail
+    assert done.returncode != 0
+    assert f"{tmp_path}/bin/python" in done.stderr
+    named = [call for call in calls if call.startswith("kind") and "--name" in call]
+    assert [call.split()[1] for call in named] == ["create", "load", "delete"]
+    assert all("--name flobc-e2e" in call for call in named)
 
 
 def test_a_chain_that_does_not_begin_is_reported(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-# A small Debian, as debootstrap made it, in place of an image that cannot be fetched here.
+# A small Debian, as debootstrap made it.
 FROM scratch
 ADD rootfs.tar /
-ENV LANG=C.UTF-8
+RUN rm -rf /var/cache/apt/archives/*.deb /var/lib/apt/lists/*

@@ -1,10 +1,7 @@
-# Stands in for apache/kafka: its jars and a Java, without its start script; with its user, 1000.
-FROM localhost/flobc-test/debian:bookworm
-RUN groupadd --gid 1000 appuser && useradd --uid 1000 --gid 1000 --no-create-home --home-dir /tmp appuser && \
-    apt-get update && \
-    apt-get install -y --no-install-recommends openjdk-17-jre-headless && \
-    rm -rf /var/lib/apt/lists/* && \
-    mkdir -p /var/lib/kafka/data && chown -R 1000:1000 /var/lib/kafka
+# Kafka's jars and Debian's Java 21. The original's start scripts are missing, so a pod that relies on them fails.
+FROM localhost/flobc-test/debian:trixie
+RUN apt-get update && \
+    apt-get install -y --no-install-recommends busybox openjdk-21-jre-headless && \
+    rm -rf /var/lib/apt/lists/* /usr/bin/java && \
+    mkdir /opt/java && ln -s /usr/lib/jvm/java-21-openjdk-* /opt/java/openjdk
 COPY libs /opt/kafka/libs
-USER 1000:1000
-CMD ["java", "-version"]

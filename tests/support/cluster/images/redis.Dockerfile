@@ -1,10 +1,5 @@
-# Stands in for redis: Debian's server, with the user and the folder of the official image.
-FROM localhost/flobc-test/debian:bookworm
-RUN groupadd --system --gid 999 redis && useradd --system --uid 999 --gid 999 --home-dir /data redis && \
-    apt-get update && \
+# Debian's Redis 8. The original's start script is missing, so a pod that relies on it fails.
+FROM localhost/flobc-test/debian:trixie
+RUN apt-get update && \
     apt-get install -y --no-install-recommends redis-server && \
-    rm -rf /var/lib/apt/lists/* && \
-    mkdir -p /data && chown redis:redis /data
-WORKDIR /data
-USER 999:999
-CMD ["redis-server", "--protected-mode", "no", "--dir", "/data"]
+    rm -rf /var/lib/apt/lists/*

@@ -1,0 +1,89 @@
+# What the published Dockerfiles say about the images that FLoBC uses and does not build.
+# tests/unit/charts/test_images.py checks the charts' pods against this table, and the test node's stand-ins are built
+# from it. `make e2e-kind` compares it with the real images. To change a tag, read its Dockerfile and update the entry.
+#
+# user, entrypoint, command, workdir, volumes   as `docker image inspect` shows them
+# path       the folders that the image adds to the usual PATH
+# users      name: "uid:gid"
+# folders    path: "uid:gid mode", for each volume and each folder in which the program writes
+# writes     the folders in which the program writes: a path, or the option or variable that names it
+# shell      the program behind `sh`
+# programs   what a command, script or probe may call; the image may have more
+# busybox    further programs, which are BusyBox's and lack GNU's options
+python:
+  image: python:3.11-slim
+  source: github.com/docker-library/python, 3.11/slim-trixie/Dockerfile at 4f07059 (Python 3.11.15)
+  distribution: Debian 13
+  libc: glibc
+  shell: dash
+  command: [python3]
+  programs: [python, pip, cat, cmp, cp, mkdir, mv, rm, sleep, tail, tar]
+redis:
+  image: redis:8.2.2
+  source: github.com/redis/docker-library-redis, debian/Dockerfile, as the history of the image of 2025-10-21 records it
+  distribution: Debian 12
+  libc: glibc
+  shell: dash
+  entrypoint: [docker-entrypoint.sh]
+  command: [redis-server]
+  workdir: /data
+  volumes: [/data]
+  users: {redis: "999:999"}
+  folders: {/data: "999:999 755"}
+  writes: [--dir]
+  programs: [redis-server, redis-cli, mkdir]
+kafka:
+  image: apache/kafka:4.1.1
+  source: >-
+    github.com/apache/kafka, docker/jvm/Dockerfile, read at 120d52d and in the history of a 4.x image, not at the tag.
+    Its base is github.com/adoptium/containers, 21/jre/alpine/3.22/Dockerfile, which adds GNU's coreutils to Alpine.
+  distribution: Alpine 3.22
+  libc: musl
+  shell: busybox
+  user: appuser
+  entrypoint: [/__cacert_entrypoint.sh]
+  command: [/etc/kafka/docker/run]
+  path: [/opt/java/openjdk/bin]
+  volumes: [/etc/kafka/secrets, /var/lib/kafka/data, /mnt/shared/config]
+  users: {appuser: "1000:1000"}
+  folders:
+    /etc/kafka/secrets: "1000:0 775"
+    /mnt/shared/config: "1000:1000 755"
+    /var/lib/kafka: "1000:0 775"
+    /var/lib/kafka/data: "1000:0 775"
+  # Java unpacks the native libraries of Kafka's compression codecs in /tmp.
+  writes: [log.dirs, /tmp]
+  programs: [java, bash, cat, ls, mkdir, readlink, sleep, stat]
+  busybox: [awk, find, grep, sed, tar]
+prometheus:
+  image: prom/prometheus:v3.5.0
+  source: github.com/prometheus/prometheus, Dockerfile at v3.5.0; its base is quay.io/prometheus/busybox
+  distribution: BusyBox
+  libc: none
+  shell: busybox
+  user: nobody
+  entrypoint: [/bin/prometheus]
+  command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.path=/prometheus]
+  workdir: /prometheus
+  volumes: [/prometheus]
+  users: {nobody: "65534:65534"}
+  folders: {/prometheus: "65534:65534 775"}
+  writes: [--storage.tsdb.path]
+  programs: [prometheus, promtool]
+  busybox: [cat, ls, readlink, sleep, stat, wget]
+grafana:
+  image: grafana/grafana:12.1.1
+  source: >-
+    github.com/grafana/grafana, Dockerfile and packaging/docker/run.sh, read in copies from before and after this
+    version, which agree on these facts
+  distribution: Alpine
+  libc: musl
+  shell: busybox
+  user: "472"
+  entrypoint: [/run.sh]
+  workdir: /usr/share/grafana
+  path: [/usr/share/grafana/bin]
+  users: {grafana: "472:0"}
+  folders: {/var/lib/grafana: "472:0 777", /var/lib/grafana/plugins: "472:0 777"}
+  writes: [GF_PATHS_DATA, GF_PATHS_PLUGINS, /tmp]
+  programs: [grafana]
