@@ -23,6 +23,7 @@ build:
       docker: {dockerfile: services/Dockerfile, target: explorer}
   local: {useDockerCLI: true} # shares its cache with make images
 deploy:
+  tolerateFailuresUntilDeadline: true # pods wait for their volumes and for each other
   helm:
     releases:
       - name: flobc

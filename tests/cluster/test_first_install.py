@@ -56,8 +56,9 @@ class Shell:
         assert done.returncode == 0, f"{done.stdout}{done.stderr}\n{self.release.describe()}"
         return done.stdout
 
-    def make_up(self) -> None:
-        said = self.make("up", "ARGS=--set kafka.keepUpdates=true")  # a full verification needs all updates
+    def make_up(self, *options: str) -> None:
+        # A full verification needs all updates.
+        said = self.make("up", f"ARGS=--set kafka.keepUpdates=true {' '.join(options)}")
         self.pages = {name: int(port) for name, port in re.findall(r"port-forward (\S+) (?:\d+:)?(\d+)", said)}
 
 
@@ -81,19 +82,20 @@ def ask_grafana(grafana: httpx.Client, target: dict[str, Any]) -> bool:
     return any(any(frame["data"]["values"]) for frame in result.get("frames", ()))
 
 
-class TestTheCommandsOfTheReadme:
-    @pytest.fixture(scope="class")
-    def shell(self, cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
-        if cluster.kubectl("get", "namespace", "flobc", "--ignore-not-found"):
-            pytest.fail("This test would delete the namespace flobc, which exists; use another cluster.")
-        shell = Shell(Release(cluster, "flobc", "flobc"), cluster.build_environment(tmp_path_factory.mktemp("bin")), {})
-        try:
-            shell.make_up()
-            yield shell
-        finally:
-            cluster.delete_namespace("flobc")
-            cluster.kubectl("wait", "--for=delete", "namespace/flobc", "--timeout=10m", timeout_s=PATIENCE_S)
+@pytest.fixture(scope="class")
+def shell(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    if cluster.kubectl("get", "namespace", "flobc", "--ignore-not-found"):
+        pytest.fail("This test would delete the namespace flobc, which exists; use another cluster.")
+    shell = Shell(Release(cluster, "flobc", "flobc"), cluster.build_environment(tmp_path_factory.mktemp("bin")), {})
+    try:
+        shell.make_up()
+        yield shell
+    finally:
+        cluster.delete_namespace("flobc")
+        cluster.kubectl("wait", "--for=delete", "namespace/flobc", "--timeout=10m", timeout_s=PATIENCE_S)
 
+
+class TestTheCommandsOfTheReadme:
     def test_make_up_reaches_block_10_and_names_the_explorer(self, shell: Shell) -> None:
         release = shell.release
         release.wait_until("block 10", lambda: release.read_height() >= 10)
@@ -161,7 +163,7 @@ class TestTheCommandsOfTheReadme:
         before = release.verify()
         shell.make("down")
         release.wait_until("no pod is left", lambda: not release.list_objects("pods"))
-        shell.make_up()
+        shell.make_up("--set ratio=6:2")  # the chain has two validators now
         again = Release(release.cluster, "flobc", "flobc")  # its Services have new addresses
         again.wait_until("further blocks", lambda: again.read_height() > before["height"])
         again.wait_for_blocks()
