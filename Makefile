@@ -16,11 +16,13 @@ CLUSTER ?= flobc
 PLAN ?= examples/load/release.yaml
 FLOWER_VENV ?= .venv-flower
 BIN := $(VENV)/bin
+# Targets for users need only FLoBC. The others need the tools for tests and checks too.
+USER_READY := $(if $(filter .venv,$(VENV)),.venv/.ready-user)
 READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 CHART_ROLES := ledger explorer validator trainer
 ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
-LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
+LOCKS := $(patsubst %,requirements/%.txt,uv user lock torch)
 
 .PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help
@@ -29,20 +31,32 @@ help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-slow, test-flower, soak, bench and bench-wide-area"
 
-setup: ## make or repair .venv (the other targets do it by themselves)
-	@command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }
-	@$(PYTHON) tools/setup.py
+SETUP = command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }; $(PYTHON) tools/setup.py
 
-.venv/.ready: $(LOCKS) pyproject.toml
-	@$(MAKE) --no-print-directory setup
+setup: ## make or repair all of .venv (the other targets set up what they need)
+	@$(SETUP)
 
-demo: $(READY) ## federated learning on the digits data set, on this machine
+# Let Python compile the modules that the demo imports, and keep the result. Compiling all packages takes minutes.
+.venv/.ready-user demo: export PYTHONDONTWRITEBYTECODE :=
+
+.venv/.ready-user: $(LOCKS) pyproject.toml
+	@$(SETUP) --user
+
+.venv/.ready: .venv/.ready-user
+	@$(SETUP)
+
+demo: $(USER_READY) ## federated learning on the digits data set, on this machine
 	@$(BIN)/flobc run --task digits $(ARGS)
+	@printf '%s\n' "" "What to try next:" \
+	  "  watch attackers in a browser   $(BIN)/flobc run --task digits --web --attack sign_flip:factor=3@0.2" \
+	  "  train on your own table        $(BIN)/flobc run --data FILE.csv --label COLUMN" \
+	  "  run it on Kubernetes           make kind-up up" \
+	  "  learn what all this means      $(BIN)/flobc docs first-steps" >&2
 
-run: $(READY) ## flobc run with your own options: make run ARGS="--help"
+run: $(USER_READY) ## flobc run with your own options: make run ARGS="--help"
 	@$(BIN)/flobc run $(ARGS)
 
-kafka: $(READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="--port 9092"
+kafka: $(USER_READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="--port 9092"
 	@$(BIN)/flobc ops kafka --dir build/kafka $(ARGS)
 
 # One thread per library call, because the tests' processes already fill the cores. Bytecode is always cached: tests
@@ -161,10 +175,10 @@ up: ## install or upgrade the chart in the cluster that kubectl speaks to, and w
 	@helm upgrade --install flobc charts/flobc -n flobc -f k8s/values-kind.yaml --set scaling=external,monitoring.bundled.enabled=true,image.tag=$(TAG) $(ARGS)
 	@sh k8s/wait.sh
 
-scale: $(READY) ## another ratio there, while the chain trains: make scale TRAINERS=6 VALIDATORS=2
+scale: $(USER_READY) ## another ratio there, while the chain trains: make scale TRAINERS=6 VALIDATORS=2
 	@$(BIN)/flobc ops scale --trainers $(TRAINERS) $(if $(VALIDATORS),--validators $(VALIDATORS)) -n flobc --release flobc --chart charts/flobc $(ARGS)
 
-load: $(READY) ## measure it by a plan: make load PLAN=examples/load/release.yaml
+load: $(USER_READY) ## measure it by a plan: make load PLAN=examples/load/release.yaml
 	@$(BIN)/flobc ops load-test $(PLAN) --out .bench/load -n flobc --release flobc --chart charts/flobc $(ARGS)
 
 down: ## uninstall it; keys, chain and volumes stay

@@ -1,12 +1,12 @@
 """Resolve the dependencies in pyproject.toml and write the lock files in requirements/.
 
 There is one resolution, with hashes, for every supported platform and Python. It is split into three files, because
-`tools/setup.py` installs them one after another. The services' images get their own subsets:
+`tools/setup.py` installs them one after another. Users and the services' images get their own subsets:
 
     uv.txt      the installer, fetched by pip
     torch.txt   the ordinary wheels of torch and torchvision, and the GPU libraries that only they need
     lock.txt    everything else, including torch's pure-Python dependencies
-    learner.txt, ledger.txt, explorer.txt, site.txt: FLoBC with the extras in `PARTS`, without torch itself
+    user.txt, learner.txt, ledger.txt, explorer.txt, site.txt: FLoBC with the extras in `PARTS`, without torch itself
 
 `flower.txt` is a second resolution, with flwr and without the development tools. It lists only the packages that the
 first resolution lacks or has in another version, because `.venv-flower` takes all others from `.venv`.
@@ -26,6 +26,7 @@ REQUIREMENTS = ROOT / "requirements"
 FILES = ("uv.txt", "lock.txt", "torch.txt")
 ONLY_FOR_TORCH = ("torch==", "torchvision==", "triton", "nvidia-", "cuda-")
 PARTS = {
+    "user.txt": ("data", "explorer", "operator", "results", "services", "torch"),  # all that the README shows
     "learner.txt": ("data", "services", "torch", "tracing"),
     "ledger.txt": ("s3", "services", "tracing"),
     "explorer.txt": ("explorer", "services"),

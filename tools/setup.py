@@ -1,10 +1,11 @@
 """Create `.venv`, the environment of every make target, from the lock files in requirements/.
 
-This uses only the standard library and never touches system packages. `.venv/.ready` is written last. It holds a digest
-of the lock files and other inputs. If the digest is current, nothing is done. Otherwise a new environment is built. If
-that fails, the old environment is restored, provided that it was complete.
+There are two stages. The first creates the environment with what a user needs, and the second adds what tests and
+checks need. Each stage writes its marker file last, with a digest of the lock files and other inputs. If the digest is
+current, nothing is done. Otherwise a new environment is built. If that fails, the old environment is restored, provided
+that it was complete. This uses only the standard library and never touches system packages.
 
-Usage: python3 tools/setup.py
+Usage: python3 tools/setup.py [--user]        (--user: only the first stage)
 """
 
 import os
@@ -38,8 +39,11 @@ OLD_VENV = ROOT / ".venv.old"
 PYTHON = str(VENV / "bin" / "python")
 BASE_PYTHON = os.path.realpath(sys.executable)
 """If `.venv` is activated, `sys.executable` is a link in the very folder that this program replaces."""
+USER_READY = ".ready-user"
 READY = ".ready"
-UV_LOCK, MAIN_LOCK, TORCH_LOCK = (f"requirements/{name}.txt" for name in ("uv", "lock", "torch"))
+PURPOSES = {USER_READY: "FLoBC", READY: "the tools for tests and checks"}
+LOCKS = tuple(f"requirements/{name}.txt" for name in ("uv", "user", "lock", "torch"))
+UV_LOCK, USER_LOCK, MAIN_LOCK, TORCH_LOCK = LOCKS
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 TORCH_PATIENCE_S = 4
 ORDINARY_TORCH_BYTES = 7 * 10**9  # torch and its GPU libraries take 5.1 GB on Linux; the rest is space to unpack them
@@ -60,14 +64,14 @@ def compute_digest() -> str:
     """Return a digest of everything that determines the content of the environment."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     inputs = json.dumps([sys.version, str(ROOT), settings["project"], settings["build-system"]])
-    locks = [(ROOT / lock).read_bytes() for lock in (UV_LOCK, MAIN_LOCK, TORCH_LOCK)]
+    locks = [(ROOT / lock).read_bytes() for lock in LOCKS]
     return hashlib.sha256(b"\n".join([inputs.encode(), *locks])).hexdigest()
 
 
-def is_ready(digest: str) -> bool:
-    """Return whether `.venv` is complete and up to date, and whether its Python starts."""
+def is_ready(marker: str, digest: str) -> bool:
+    """Return whether a stage of `.venv` is complete and up to date, and whether its Python starts."""
     try:
-        complete = (VENV / READY).read_text() == digest
+        complete = (VENV / marker).read_text() == digest
         return complete and subprocess.run([PYTHON, "-c", ""], check=False).returncode == 0
     except OSError:
         return False
@@ -168,10 +172,10 @@ def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
 
 
 def build() -> None:
-    """Create a new `.venv` from the lock files, and check that it works."""
+    """Create a new `.venv` with what a user needs, and check that it works."""
     run_step("making the virtual environment", BASE_PYTHON, "-m", "venv", str(VENV))
     installer = Installer()
-    installer.install("installing the locked packages", "--require-hashes", "-r", MAIN_LOCK)
+    installer.install("installing the packages that FLoBC needs", "--require-hashes", "-r", USER_LOCK)
     installer.install_torch()
     installer.install("installing flobc itself", "--no-build-isolation", "--editable", ".")
     run_step("checking that everything imports", PYTHON, "-c", "import flobc, numba, sklearn, torch")
@@ -179,7 +183,7 @@ def build() -> None:
 
 def replace(digest: str) -> None:
     """Build a new environment. If the old environment is complete, keep it until the new one is finished."""
-    if (VENV / READY).exists():
+    if (VENV / USER_READY).exists():
         shutil.rmtree(OLD_VENV, ignore_errors=True)
         VENV.rename(OLD_VENV)
     shutil.rmtree(VENV, ignore_errors=True)
@@ -190,8 +194,24 @@ def replace(digest: str) -> None:
         if OLD_VENV.exists():
             OLD_VENV.rename(VENV)
         raise
-    (VENV / READY).write_text(digest)
+    (VENV / USER_READY).write_text(digest)
     shutil.rmtree(OLD_VENV, ignore_errors=True)
+
+
+def add_tools(digest: str) -> None:
+    """Add the packages of tests and checks.
+
+    After an interruption a package can look complete although files are missing. So the environment has no marker
+    meanwhile, and the next set-up builds a new one. An installer that fails, for example offline, leaves it usable.
+    """
+    aside = (VENV / USER_READY).rename(VENV / f"{USER_READY}.aside")
+    try:
+        Installer().install("installing the packages of tests and checks", "--require-hashes", "-r", MAIN_LOCK)
+    except StepError:
+        aside.rename(VENV / USER_READY)
+        raise
+    aside.rename(VENV / USER_READY)
+    (VENV / READY).write_text(digest)
 
 
 def print_missing_servers() -> None:
@@ -203,30 +223,31 @@ def print_missing_servers() -> None:
         )
 
 
-def main() -> None:
-    """Create the environment, unless it is up to date."""
+def main(arguments: list[str]) -> None:
+    """Carry out the stages that are not up to date."""
     if not importlib.util.find_spec("ensurepip") or not importlib.util.find_spec("venv"):
         raise SystemExit(
             f"FLoBC keeps its packages in a virtual environment, and {sys.executable} lacks the modules that "
             "create one; install them (Debian, Ubuntu: sudo apt install python3-venv) and try again."
         )
     digest = compute_digest()
-    if is_ready(digest):
-        os.utime(VENV / READY)  # make compares file times; without a new time it would run this again
-        print("FLoBC is set up in .venv")
-        print_missing_servers()
-        return
+    stages = {USER_READY: replace} if "--user" in arguments else {USER_READY: replace, READY: add_tools}
     started = time.monotonic()
-    print(f"Setting up FLoBC in .venv (only once); Python {sys.version.split()[0]}, system packages are not changed")
     try:
-        replace(digest)
+        for marker, stage in stages.items():
+            if not is_ready(marker, digest):
+                print(f"Setting up {PURPOSES[marker]} in .venv (only once); system packages are not changed")
+                stage(digest)
+                print(f"Done after {time.monotonic() - started:.0f} s, with Python {sys.version.split()[0]}")
+            os.utime(VENV / marker)  # make compares file times; without a new time it would run this again
     except StepError as error:
         raise SystemExit(f"The set-up failed:\n{error}\nFix this and run it again.") from None
     except KeyboardInterrupt:
         raise SystemExit("\nThe set-up was interrupted; the next run starts it again.") from None
-    print(f"FLoBC is set up in .venv: {time.monotonic() - started:.0f} s")
-    print_missing_servers()
+    if READY in stages:
+        print("FLoBC and its tools are set up in .venv")
+        print_missing_servers()
 
 
 if __name__ == "__main__":
-    main()
+    main(sys.argv[1:])

@@ -23,10 +23,8 @@ class Traffic:
     """Both directions together, for each number that the chain's model has."""
 
     def __str__(self) -> str:
-        return (
-            f"{show_size(self.sent_bytes)} sent and {show_size(self.received_bytes)} received per round and trainer; "
-            f"codec {self.codec}, {self.bits_per_parameter:.3g} bits per parameter"
-        )
+        sent = show_size(self.sent_bytes)
+        return f"in a round, each trainer sends {sent} and receives {show_size(self.received_bytes)}"
 
 
 def compute_traffic(genesis: Genesis, validators: int) -> Traffic:

@@ -1,6 +1,7 @@
 """The tools in tools/ find what they are there to find."""
 
 import importlib.util
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -29,7 +30,7 @@ setup = load_tool("setup")
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A project folder with the inputs that set-up reads, in place of the real one."""
     (tmp_path / "requirements").mkdir()
-    for name in ("requirements/uv.txt", "requirements/lock.txt", "requirements/torch.txt", "pyproject.toml"):
+    for name in (*setup.LOCKS, "pyproject.toml"):
         (tmp_path / name).write_bytes((ROOT / name).read_bytes())
     monkeypatch.setattr(setup, "ROOT", tmp_path)
     monkeypatch.setattr(setup, "VENV", tmp_path / ".venv")
@@ -92,18 +93,18 @@ def test_setup_is_done_only_for_the_very_inputs(project: Path) -> None:
     """A finished environment counts until a lock file or the dependencies change; a half-made one never."""
     digest = setup.compute_digest()
     (project / ".venv").mkdir()
-    assert not setup.is_ready(digest)
+    assert not setup.is_ready(setup.READY, digest)
     (project / ".venv" / ".ready").write_text(digest)
-    assert setup.is_ready(setup.compute_digest())
+    assert setup.is_ready(setup.READY, setup.compute_digest())
     with (project / "requirements" / "lock.txt").open("a") as file:
         file.write("# changed\n")
-    assert not setup.is_ready(setup.compute_digest())
+    assert not setup.is_ready(setup.READY, setup.compute_digest())
 
 
 def test_failed_setup_puts_the_working_environment_back(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever stops the building, the complete environment that was there is there again."""
     (project / ".venv").mkdir()
-    (project / ".venv" / ".ready").write_text("older")
+    (project / ".venv" / ".ready-user").write_text("older")
 
     def build() -> None:
         (project / ".venv").mkdir()
@@ -112,8 +113,36 @@ def test_failed_setup_puts_the_working_environment_back(project: Path, monkeypat
     monkeypatch.setattr(setup, "build", build)
     with pytest.raises(KeyboardInterrupt):
         setup.replace("newer")
-    assert (project / ".venv" / ".ready").read_text() == "older"
+    assert (project / ".venv" / ".ready-user").read_text() == "older"
     assert not (project / ".venv.old").exists()
+
+
+def read_pins(name: str) -> dict[str, str]:
+    return dict(re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / "requirements" / name).read_text()))
+
+
+def test_a_user_gets_no_tools_and_the_tools_replace_none_of_a_user_s_packages() -> None:
+    user = read_pins("user.txt")
+    assert user.items() <= read_pins("lock.txt").items()
+    assert not {"pytest", "helm-python-sdk", "playwright", "ruff", "mypy", "transformers"} & user.keys()
+
+
+@pytest.mark.parametrize(("stop", "is_usable"), [(setup.StepError, True), (KeyboardInterrupt, False)])
+def test_an_environment_is_built_anew_only_if_adding_the_tools_was_interrupted(
+    project: Path, monkeypatch: pytest.MonkeyPatch, stop: type[BaseException], is_usable: bool
+) -> None:
+    (project / ".venv").mkdir()
+    (project / ".venv" / setup.USER_READY).write_text(setup.compute_digest())
+
+    def fail() -> None:
+        raise stop
+
+    monkeypatch.setattr(setup, "Installer", fail)
+    setup.main(["--user"])
+    with pytest.raises(SystemExit, match="The set-up"):
+        setup.main([])
+    assert setup.is_ready(setup.USER_READY, setup.compute_digest()) is is_usable
+    assert not setup.is_ready(setup.READY, setup.compute_digest())
 
 
 def test_failed_step_shows_what_the_command_said(project: Path) -> None:
@@ -140,7 +169,7 @@ def test_missing_venv_module_is_said_with_the_remedy(monkeypatch: pytest.MonkeyP
     """A Python without venv ends in one sentence that names the package to install."""
     monkeypatch.setattr(setup.importlib.util, "find_spec", lambda name: None)
     with pytest.raises(SystemExit, match="apt install python3-venv"):
-        setup.main()
+        setup.main([])
 
 
 @pytest.mark.parametrize("program", ["redis-server", "valkey-server", None])
