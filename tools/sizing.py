@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from flobc.adapters.kafka.admin import SEGMENT_BYTES
+from flobc.adapters.kafka.topic_settings import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec

@@ -20,11 +20,13 @@ from flobc.adapters.filesystem.key_files import is_private, load_key_file
 from flobc.adapters.grpc import LedgerClient, Timeouts, is_serving
 from flobc.adapters.kafka import (
     COPIES,
+    KafkaSettings,
     Replication,
     check_topic,
     describe_replication,
     get_version,
     get_wanted_in_sync,
+    list_risks,
     list_volumes,
     read_newest,
     read_socket_buffers,
@@ -54,10 +56,10 @@ from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
-from flobc.runtime.event_loop import UPDATE_PARTITIONS
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.studies.chain_study import build_annotations, read_annotations, read_study
+from flobc.text.formatting import show_count
 from flobc.version import __version__
 
 _TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
@@ -186,24 +188,30 @@ def check_kafka(
             "warning", "topics and progress", "not checked, because the genesis is missing; give --genesis."
         )
         return
+    yield from _check_topics(settings, client or LightClient(genesis), genesis, rounds)
+
+
+def _check_topics(
+    settings: KafkaSettings, client: LightClient, genesis: Genesis, rounds: int | None
+) -> Iterator[CheckResult]:
     log, updates = get_topic_names(genesis)
-    client = client or LightClient(genesis)
     newest = client.get_configuration(get_configured_at(client.reconfigurations) + 1)
     window_s = compute_updates_window_s(newest.params.sync)
-    for name, partitions, retention_s in ((log, 1, None), (updates, UPDATE_PARTITIONS, window_s)):
+    for name, partitions, retention_s in ((log, 1, None), (updates, None, window_s)):
+        check = f"topic {settings.get_topic(name)}"
         try:
             if not check_topic(settings, name, partitions, retention_s):
-                missing = "does not exist yet; the first validator that starts creates it."
-                yield CheckResult("warning", f"topic {name}", missing)
+                yield CheckResult("warning", check, "does not exist yet; the first validator that starts creates it.")
                 continue
-            yield CheckResult("ok", f"topic {name}", "settings are correct")
-            copies = check_copies(name, describe_replication(settings, name))
+            risks = [CheckResult("warning", check, risk) for risk in list_risks(settings, name, retention_s)]
+            yield from risks or [CheckResult("ok", check, "settings are correct")]
+            copies = check_copies(settings.get_topic(name), describe_replication(settings, name))
             yield copies
             if name == log and copies.level != "problem":
                 records = read_newest(settings, log, NEWEST_RECORDS)
                 yield check_progress(client, records, time.time(), rounds)
         except FlobcError as error:
-            yield CheckResult("problem", f"topic {name}", str(error))
+            yield CheckResult("problem", check, str(error))
 
 
 def check_socket_buffers(buffers: Mapping[str, int]) -> Iterator[CheckResult]:
@@ -224,7 +232,7 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
     """Return whether a topic can be written, and whether it would survive the loss of a broker."""
     check = f"copies of {name}"
     copies = replication.copies
-    needed = min(replication.min_in_sync, copies)
+    needed = min(replication.min_in_sync or 1, copies)
     leaderless = [number for number, count in sorted(replication.in_sync.items()) if not count]
     in_sync = min(replication.in_sync.values(), default=0)
     if leaderless:
@@ -240,6 +248,8 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
             f"{copies}, although Kafka has {replication.brokers} brokers, so fewer failures lose the topic; add copies."
         )
         return CheckResult("warning", check, todo, "kafka-reassign-partitions.sh --help")
+    if replication.min_in_sync is None:
+        return CheckResult("ok", check, f"{copies}, all in sync")
     if needed < get_wanted_in_sync(copies):
         todo = f"{copies}, but a record counts when only one has it, so the loss of that broker can lose it."
         alter = f"--alter --entity-type topics --entity-name {name} --add-config min.insync.replicas=2"
@@ -319,12 +329,20 @@ def check_redis(address: str, genesis: Genesis | None, root: Path | None = None)
 
 def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
     """Yield whether the server's settings prevent data loss. **Raises** TransientError."""
+    check = "Redis's settings"
     try:
         check_server(client)
     except FlobcError as error:
-        yield CheckResult("problem", "Redis's settings", str(error))
+        yield CheckResult("problem", check, str(error))
+        return
+    info = client.get_info()
+    replicas = int(info.get("connected_slaves", 0))
+    if info.get("aof_enabled") or replicas:
+        durability = "appendonly yes" if info.get("aof_enabled") else f"durable by {show_count(replicas, 'replica')}"
+        yield CheckResult("ok", check, f"writable, {durability}, maxmemory-policy {info['maxmemory_policy']}")
     else:
-        yield CheckResult("ok", "Redis's settings", "writable, appendonly yes, maxmemory-policy noeviction")
+        todo = "it has no AOF and has lost its replicas, so a crash would lose certified blocks; add a replica."
+        yield CheckResult("warning", check, todo)
 
 
 def check_clock(name: str, ahead_s: float) -> CheckResult:

@@ -17,5 +17,8 @@ def reaching_kafka(release: Release, client_id: str) -> Iterator[KafkaSettings |
     if not brokers:
         yield None
         return
+    prefix = max(
+        (each.environment.get("FLOBC_KAFKA_TOPIC_PREFIX", "") for each in release.list_workloads()), default=""
+    )
     with release.forward_kafka() as proxy:
-        yield KafkaSettings(",".join(brokers), client_id, proxy=HttpProxy(proxy.address))
+        yield KafkaSettings(",".join(brokers), client_id, proxy=HttpProxy(proxy.address), topic_prefix=prefix)

@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Literal
+from urllib.parse import urlsplit
 
 from pydantic import BaseModel, BeforeValidator, Field, SecretStr
 
 from flobc.adapters.grpc import TlsSettings
-from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.kafka import KafkaSettings, TokenEndpoint
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.errors import UsageError
 from flobc.ports.http_proxy import HttpProxy
 
 DEFAULT_MECHANISM = "SCRAM-SHA-512"
+OAUTH = "OAUTHBEARER"
+_TOPIC_PREFIX = re.compile(r"[A-Za-z0-9._-]{0,200}")
+"""Kafka allows these characters, and 249 of them. Our longest name has 43."""
+_EXTENSION = re.compile(r"(?!auth=)([A-Za-z]+)=([ -~]+)")
+"""A SASL extension (RFC 7628, section 3.1)."""
+_LOGIN = ("kafka_user", "kafka_password", "kafka_password_file")
+_TOKEN = ("kafka_token_url", "kafka_token_scope", "kafka_token_file", "kafka_sasl_extensions")
 
 
 def _none_if_empty(value: object) -> object:
@@ -28,7 +37,7 @@ Name = Annotated[str | None, BeforeValidator(_none_if_empty)]
 Secret = Annotated[SecretStr | None, BeforeValidator(_none_if_empty)]
 Security = Annotated[Literal["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"], BeforeValidator(str.lower)]
 Mechanism = Annotated[
-    Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] | None,
+    Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"] | None,
     BeforeValidator(lambda value: value.upper() if value else None),
 ]
 
@@ -49,13 +58,19 @@ class KafkaAccess(ProxyAccess):
     """How a service authenticates to Kafka."""
 
     kafka: str = Field(description="Kafka's bootstrap address, HOST:PORT")
+    kafka_topic_prefix: str = Field(default="", description="text before each topic's name, the same for every node")
     kafka_security: Security = Field(default="plaintext", description="plaintext, ssl, sasl_plaintext or sasl_ssl")
     kafka_sasl_mechanism: Mechanism = Field(
-        default=None, description=f"PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512; default with sasl: {DEFAULT_MECHANISM}"
+        default=None,
+        description=f"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER; default with sasl: {DEFAULT_MECHANISM}",
     )
-    kafka_user: Name = Field(default=None, description="this service's user name, with sasl")
-    kafka_password: Secret = Field(default=None, description="the user's password; a file is safer")
+    kafka_user: Name = Field(default=None, description="this service's user name with sasl, or its OAuth client id")
+    kafka_password: Secret = Field(default=None, description="its password or client secret; a file is safer")
     kafka_password_file: File = Field(default=None, description="file that contains only the password")
+    kafka_token_url: Name = Field(default=None, description="for OAUTHBEARER: the OAuth server's token endpoint")
+    kafka_token_scope: Name = Field(default=None, description="the scope to request there")
+    kafka_token_file: File = Field(default=None, description="or else a file with the token, read for each login")
+    kafka_sasl_extensions: Name = Field(default=None, description="for OAUTHBEARER: NAME=VALUE,NAME=VALUE")
     kafka_ca: File = Field(default=None, description="PEM file of the trusted CAs; default: the system's")
     kafka_certificate: File = Field(default=None, description="PEM file of the client certificate")
     kafka_key: File = Field(default=None, description="PEM file of that certificate's key")
@@ -78,7 +93,16 @@ class KafkaAccess(ProxyAccess):
             tls_certificate_file=self.kafka_certificate,
             tls_key_file=self.kafka_key,
             proxy=self.build_proxy(),
+            token_source=self.kafka_token_file or self._build_token_endpoint(),
+            sasl_extensions=_parse_extensions(self.kafka_sasl_extensions),
+            topic_prefix=self.kafka_topic_prefix,
         )
+
+    def _build_token_endpoint(self) -> TokenEndpoint | None:
+        if self.kafka_token_url is None:
+            return None
+        login = (self.kafka_user or "", self.read_kafka_password() or "")
+        return TokenEndpoint(self.kafka_token_url, *login, self.kafka_token_scope, self.kafka_ca, self.build_proxy())
 
 
 class RedisAccess(BaseModel):
@@ -129,7 +153,7 @@ class GrpcAccess(ProxyAccess):
 
 ACCESS_FIELDS = frozenset(
     name for kind in (KafkaAccess, RedisAccess, GrpcAccess) for name in kind.model_fields if "_" in name
-)
+) - {"kafka_topic_prefix"}
 """Names of all settings for authentication. The help text lists these settings in a section of their own."""
 
 
@@ -154,13 +178,65 @@ def _validate_kafka(settings: KafkaAccess) -> None:
         f"is set, but FLOBC_KAFKA_SECURITY={security} does not use it; remove it, or use FLOBC_KAFKA_SECURITY=sasl_ssl."
     )
     if not security.endswith("ssl"):
-        _refuse(settings, ("kafka_ca", "kafka_certificate", "kafka_key"), why)
+        has_https = (settings.kafka_token_url or "").startswith("https://")
+        _refuse(settings, (*(() if has_https else ("kafka_ca",)), "kafka_certificate", "kafka_key"), why)
     if not security.startswith("sasl"):
-        _refuse(settings, ("kafka_sasl_mechanism", "kafka_user", "kafka_password", "kafka_password_file"), why)
-    elif settings.kafka_user is None or settings.read_kafka_password() is None:
-        missing = "KAFKA_USER" if settings.kafka_user is None else "KAFKA_PASSWORD_FILE"
-        raise UsageError(f"FLOBC_KAFKA_SECURITY={security} requires FLOBC_{missing}; set it and start again.")
+        _refuse(settings, ("kafka_sasl_mechanism", *_LOGIN, *_TOKEN), why)
+    elif settings.kafka_sasl_mechanism == OAUTH:
+        _validate_oauth(settings)
+    else:
+        _refuse(
+            settings, _TOKEN, f"is set, but only FLOBC_KAFKA_SASL_MECHANISM={OAUTH} uses it; set that, or remove it."
+        )
+        _require_login(settings, f"FLOBC_KAFKA_SECURITY={security}")
     _require_together(settings, "kafka_certificate", "kafka_key")
+    if not _TOPIC_PREFIX.fullmatch(settings.kafka_topic_prefix):
+        raise UsageError(
+            f"FLOBC_KAFKA_TOPIC_PREFIX {settings.kafka_topic_prefix!r} cannot begin a topic's name; use at most 200 "
+            "letters, digits, dots, underscores and hyphens."
+        )
+
+
+def _validate_oauth(settings: KafkaAccess) -> None:
+    _parse_extensions(settings.kafka_sasl_extensions)
+    if settings.kafka_token_file is not None:
+        why = "is set, but the token comes from FLOBC_KAFKA_TOKEN_FILE; remove one of the two."
+        _refuse(settings, ("kafka_token_url", "kafka_token_scope", *_LOGIN), why)
+    elif settings.kafka_token_url is None:
+        raise UsageError(
+            f"FLOBC_KAFKA_SASL_MECHANISM={OAUTH} requires FLOBC_KAFKA_TOKEN_URL or FLOBC_KAFKA_TOKEN_FILE; set one."
+        )
+    elif not _is_web_address(settings.kafka_token_url):  # not quoted, because it may contain a password
+        raise UsageError("FLOBC_KAFKA_TOKEN_URL is not of the form https://HOST[:PORT]/PATH; correct it.")
+    else:
+        _require_login(settings, "FLOBC_KAFKA_TOKEN_URL")
+
+
+def _is_web_address(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        return bool(
+            re.fullmatch(r"https?://[!-~]+", url) and parts.hostname and parts.port != 0 and "@" not in parts.netloc
+        )
+    except ValueError:
+        return False
+
+
+def _require_login(settings: KafkaAccess, cause: str) -> None:
+    if settings.kafka_user is None or settings.read_kafka_password() is None:
+        missing = "KAFKA_USER" if settings.kafka_user is None else "KAFKA_PASSWORD_FILE"
+        raise UsageError(f"{cause} requires FLOBC_{missing}; set it and start again.")
+
+
+def _parse_extensions(text: str | None) -> tuple[tuple[str, str], ...]:
+    """Return the names and values in ``NAME=VALUE,NAME=VALUE``. **Raises** UsageError."""
+    matches = [_EXTENSION.fullmatch(item.strip()) for item in text.split(",")] if text else []
+    if not all(matches):
+        raise UsageError(
+            "FLOBC_KAFKA_SASL_EXTENSIONS is not of the form NAME=VALUE,NAME=VALUE, with only letters in a name, and "
+            "without the name auth; correct it."
+        )
+    return tuple((match[1], match[2]) for match in matches if match)
 
 
 def _validate_redis(settings: RedisAccess, address: str) -> None:

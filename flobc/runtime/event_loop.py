@@ -174,7 +174,8 @@ def _open_topic(
     opened: list[Topic] = []
 
     def attempt() -> None:
-        ensure_topic(settings, name, partitions, retention_s)
+        # Only the log needs one order. The records of an update stay in order with any number of partitions.
+        ensure_topic(settings, name, partitions, retention_s, is_exact=label == "log")
         opened.append(KafkaTopic(settings, name, meter=loop.metrics, label=label, forgets=label == "updates"))
 
     return opened[0] if loop.wait_for("Kafka", attempt) else None

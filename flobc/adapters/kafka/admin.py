@@ -3,106 +3,120 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+import logging
+import time
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 
-from kafka import TopicPartition  # type: ignore[import-untyped]
+from kafka import TopicPartition, errors  # type: ignore[import-untyped]
 from kafka.admin import ConfigResource, KafkaAdminClient  # type: ignore[import-untyped]
-from kafka.errors import (  # type: ignore[import-untyped]
-    AuthorizationError,
-    KafkaError,
-    TopicAlreadyExistsError,
-    TopicAuthorizationFailedError,
-)
 
-from flobc.adapters.kafka.connection import (
-    MAX_RECORD_BYTES,
-    RECORD_OVERHEAD_BYTES,
-    KafkaSettings,
-    in_our_words,
-    open_client,
-    to_ms,
+from flobc.adapters.kafka.connection import KafkaSettings, in_our_words, open_client, to_ms
+from flobc.adapters.kafka.topic_settings import (
+    BROKERS_CHOICE,
+    COPIES,
+    Answer,
+    NewTopic,
+    Offer,
+    Setting,
+    list_settings,
+    list_unmet,
+    negotiate,
 )
 from flobc.errors import TransientError, UsageError
 from flobc.ports.stores import Usage
 
 _MISSING_TOPIC_DELAY_S = 1.0
-COPIES = 3
-"""With three copies, of which two must have each record, a topic loses nothing and stays writable if a broker fails."""
 _SOCKET_BUFFERS = ("socket.send.buffer.bytes", "socket.receive.buffer.bytes")
-SEGMENT_BYTES = 16 * 1024 * 1024
-"""Size of a segment of the log topic. So much more than the kept records may be on the broker's disk."""
+_REFUSALS = (
+    errors.PolicyViolationError,
+    errors.InvalidConfigurationError,
+    errors.InvalidPartitionsError,
+    errors.InvalidRequestError,
+    errors.InvalidTopicError,
+)
+_NOT_TOLD = (errors.AuthorizationError, errors.IncompatibleBrokerVersion)
+"""Managed services hide their brokers: they refuse a request about them, or do not offer it."""
+_MAX_REASON_CHARACTERS = 200
+
+logger = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True)
-class _Requirement:
-    """A required setting of a topic. With ``is_minimum``, a larger number is accepted too."""
+def ensure_topic(
+    settings: KafkaSettings, name: str, partitions: int, retention_s: float | None, *, is_exact: bool = True
+) -> None:
+    """Create a topic. If it exists already, check its settings. Like all names here, ``name`` lacks the prefix.
 
-    name: str
-    wanted: str
-    is_minimum: bool = False
+    Kafka must keep records for at least ``retention_s``, or for ever if it is None. Without ``is_exact``, another number
+    of partitions is accepted too.
 
-    def is_met_by(self, actual: str) -> bool:
-        if actual == self.wanted or not self.is_minimum:
-            return actual == self.wanted
-        if actual == "-1":
-            return True  # -1 means "no limit"
-        return self.wanted != "-1" and int(actual) >= int(self.wanted)
-
-
-def ensure_topic(settings: KafkaSettings, name: str, partitions: int, retention_s: float | None) -> None:
-    """Create a topic. If it exists already, check its settings.
-
-    Kafka must keep records for at least ``retention_s``, or for ever if it is None.
-
-    **Raises** UsageError if a setting is wrong. The message contains the found value, the required value, and the
-    command that fixes the setting. **Raises** TransientError if Kafka does not answer.
+    **Raises** UsageError that names all needed settings that are wrong or that Kafka refuses, or if the topic exists
+    only under another prefix. **Raises** TransientError if Kafka does not answer.
     """
-    requirements = _build_requirements(retention_s)
-    with _asking(settings, f"create or check the topic {name}") as admin:
-        if _count_partitions(admin, name) == 0:
-            configs = {requirement.name: requirement.wanted for requirement in requirements}
-            # Kafka deletes only whole segments. By default, it starts a new one after a week or a gigabyte.
-            if retention_s is None:
-                configs["segment.bytes"] = str(SEGMENT_BYTES)
-                # Validators flush their seals. If a power failure took the log's newest records, the chain could not
-                # continue, so a broker without replicas must flush them too.
-                configs["flush.messages"] = "1"
-            else:
-                configs["segment.ms"] = configs["retention.ms"]
+    topic = settings.get_topic(name)
+    with _asking(settings, f"create or check the topic {topic}") as admin:
+        if not _exists(admin, settings, name):
+            counts = (partitions,) if is_exact else (partitions, BROKERS_CHOICE, 1)
             # another service may create the topic first; then it is checked below
-            with contextlib.suppress(TopicAlreadyExistsError), _waiting_for_the_maker(settings, name):
-                _create(admin, settings, name, partitions, configs)
-        admin.wait_for_topics([name], timeout_ms=to_ms(settings.request_timeout_s))
-        _check(admin, settings, name, partitions, requirements)
+            with contextlib.suppress(errors.TopicAlreadyExistsError), _waiting_for_the_maker(settings, topic):
+                _create(admin, settings, topic, counts, retention_s)
+        admin.wait_for_topics([topic], timeout_ms=to_ms(settings.request_timeout_s))
+        _check(admin, settings, name, partitions if is_exact else None, retention_s)
+        for risk in _list_risks(admin, settings, name, retention_s):
+            logger.warning("The topic %s %s", topic, risk)
 
 
 def _create(
-    admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int, configs: Mapping[str, str]
+    admin: KafkaAdminClient, settings: KafkaSettings, topic: str, counts: tuple[int, ...], retention_s: float | None
 ) -> None:
     """Create a topic with ``COPIES`` copies, or with one on each broker if there are fewer."""
-    timeout_ms = to_ms(settings.request_timeout_s)
+    try_out = partial(_request_topic, admin, settings, topic, is_trial=True)
     # A topic that is created while brokers are away would keep too few copies for ever. So the cluster's own default
     # counts too: this trial fails until enough brokers have registered, and then tells the default.
-    trial = {"num_partitions": partitions, "replication_factor": -1, "configs": dict(configs)}
-    (answer,) = admin.create_topics({name: trial}, timeout_ms=timeout_ms, validate_only=True)["topics"]
-    copies = min(COPIES, max(answer.get("replication_factor", 1), len(admin.describe_cluster()["brokers"])))
-    in_sync = {"min.insync.replicas": str(get_wanted_in_sync(copies))}
-    admin.create_topics(
-        {name: {"num_partitions": partitions, "replication_factor": copies, "configs": {**configs, **in_sync}}},
-        timeout_ms=timeout_ms,
-    )
+    default = try_out(NewTopic(counts[0], BROKERS_CHOICE)).copies
+    copies = min(COPIES, max(default, len(admin.describe_cluster()["brokers"])))
+    offer = negotiate(try_out, counts, copies, list_settings(retention_s))
+    if missing := offer.list_missing():
+        raise UsageError(
+            f"Kafka at {settings.address} refuses settings that the topic {topic} needs: "
+            f"{_describe_refused(offer, missing)}; ask its operator to allow them, or to create the topic with them."
+        )
+    if refusal := offer.answer.refusal or try_out(offer.request, is_trial=False).refusal:
+        raise UsageError(
+            f"Kafka at {settings.address} refuses to create the topic {topic} with partitions={offer.request.partitions}"
+            f" ({refusal}); correct FLOBC_KAFKA_TOPIC_PREFIX if the name is the cause, or ask its operator to create "
+            "the topic."
+        )
+    if offer.refused:
+        logger.info("The topic %s has Kafka's defaults instead of %s.", topic, _describe_refused(offer, offer.refused))
+
+
+def _request_topic(
+    admin: KafkaAdminClient, settings: KafkaSettings, topic: str, request: NewTopic, *, is_trial: bool
+) -> Answer:
+    """Ask Kafka for a new topic. **Raises** the library's error, unless Kafka refuses the request's contents."""
+    wanted = {"num_partitions": request.partitions, "replication_factor": request.copies, "configs": request.configs}
+    timeout_ms = to_ms(settings.request_timeout_s)
+    (answer,) = admin.create_topics({topic: wanted}, timeout_ms, validate_only=is_trial, raise_errors=False)["topics"]
+    kind = errors.for_code(answer["error_code"])
+    if kind is errors.NoError:
+        configs = {name: str(config["value"]) for name, config in answer.get("configs", {}).items()}
+        return Answer(None, max(answer.get("replication_factor", 1), request.copies, 1), configs)
+    reason = " ".join((answer.get("error_message") or kind.message).split())[:_MAX_REASON_CHARACTERS].rstrip(".")
+    if kind not in _REFUSALS:
+        raise kind(reason)
+    return Answer(reason)
+
+
+def _describe_refused(offer: Offer, settings: Iterable[Setting]) -> str:
+    return ", ".join(f"{each.name}={each.values[0]} ({offer.refused[each]})" for each in settings)
 
 
 def list_brokers(settings: KafkaSettings) -> list[str]:
     """Return the ``host:port`` that each broker advertises to this client. **Raises** TransientError, UsageError."""
     with _asking(settings, "list the brokers") as admin:
         return [f"{broker['host']}:{broker['port']}" for broker in admin.describe_cluster()["brokers"]]
-
-
-def get_wanted_in_sync(copies: int) -> int:
-    """Return how many copies must have a record before it counts: two, unless one broker's loss would stop writes."""
-    return 2 if copies >= COPIES else 1
 
 
 @dataclass(frozen=True)
@@ -112,25 +126,26 @@ class Replication:
     Attributes:
         brokers: The number of the cluster's brokers. From Kafka 4 on, this includes those that are away.
         copies: The smallest number of copies of a partition.
-        min_in_sync: How many copies must have a record before it is acknowledged.
+        min_in_sync: How many copies must have a record before it is acknowledged; None if Kafka does not tell.
         in_sync: For each partition, how many copies have all records, or 0 if the partition has no leader.
     """
 
     brokers: int
     copies: int
-    min_in_sync: int
+    min_in_sync: int | None
     in_sync: Mapping[int, int]
 
 
 def describe_replication(settings: KafkaSettings, name: str) -> Replication:
     """Return the copies of an existing topic. **Raises** TransientError, UsageError."""
-    with _asking(settings, f"describe the topic {name}") as admin:
-        partitions = admin.describe_topics([name])[0]["partitions"]
-        configs = _read_configs(admin, settings, name)
+    topic = settings.get_topic(name)
+    with _asking(settings, f"describe the topic {topic}") as admin:
+        partitions = admin.describe_topics([topic])[0]["partitions"]
+        min_in_sync = _read_configs(admin, topic).get("min.insync.replicas")
         return Replication(
             len(admin.describe_cluster()["brokers"]),
             min((len(item["replica_nodes"]) for item in partitions), default=0),
-            int(configs["min.insync.replicas"]),
+            None if min_in_sync is None else int(min_in_sync),
             {item["partition_index"]: len(item["isr_nodes"]) if item["leader_id"] >= 0 else 0 for item in partitions},
         )
 
@@ -140,35 +155,43 @@ def read_socket_buffers(settings: KafkaSettings) -> dict[str, int]:
 
     The result is empty if this user may not read a broker's settings. **Raises** TransientError.
     """
-    with _asking(settings, "ask for the socket buffers") as admin, contextlib.suppress(AuthorizationError):
+    with _asking(settings, "ask for the socket buffers") as admin, contextlib.suppress(*_NOT_TOLD):
         broker = str(admin.describe_cluster()["brokers"][0]["broker_id"])
         configs = admin.describe_configs([ConfigResource("broker", broker)], config_filter="all")["broker"][broker]
         return {name: int(configs[name]["value"]) for name in _SOCKET_BUFFERS if name in configs}
     return {}
 
 
-def check_topic(settings: KafkaSettings, name: str, partitions: int, retention_s: float | None) -> bool:
-    """Return whether a topic exists. If it does, check its settings as ``ensure_topic`` does.
+def check_topic(settings: KafkaSettings, name: str, partitions: int | None, retention_s: float | None) -> bool:
+    """Return whether a topic exists. If it does, check it as ``ensure_topic`` does; None accepts any partitions.
 
-    **Raises** UsageError if a setting is wrong, TransientError if Kafka does not answer.
+    **Raises** UsageError if a setting or the prefix is wrong, TransientError if Kafka does not answer.
     """
-    with _asking(settings, f"check the topic {name}") as admin:
-        is_there = _count_partitions(admin, name) > 0
+    with _asking(settings, f"check the topic {settings.get_topic(name)}") as admin:
+        is_there = _exists(admin, settings, name)
         if is_there:
-            _check(admin, settings, name, partitions, _build_requirements(retention_s))
+            _check(admin, settings, name, partitions, retention_s)
         return is_there
+
+
+def list_risks(settings: KafkaSettings, name: str, retention_s: float | None) -> list[str]:
+    """Return what could go wrong with a usable topic, as sentences without their subject. **Raises** TransientError."""
+    with _asking(settings, f"check the topic {settings.get_topic(name)}") as admin:
+        return list(_list_risks(admin, settings, name, retention_s))
 
 
 def delete_topic(settings: KafkaSettings, name: str) -> None:
     """Delete a topic and its records. **Raises** TransientError, UsageError."""
-    with _asking(settings, f"delete {name}") as admin:
-        admin.delete_topics([name])
+    topic = settings.get_topic(name)
+    with _asking(settings, f"delete {topic}") as admin:
+        admin.delete_topics([topic])
 
 
 def delete_records(settings: KafkaSettings, name: str, positions: Mapping[int, int]) -> None:
     """Delete a topic's records before these offsets, by partition. **Raises** TransientError, UsageError."""
-    with _asking(settings, f"delete old records of {name}") as admin:
-        admin.delete_records({TopicPartition(name, number): offset for number, offset in positions.items()})
+    topic = settings.get_topic(name)
+    with _asking(settings, f"delete old records of {topic}") as admin:
+        admin.delete_records({TopicPartition(topic, number): offset for number, offset in positions.items()})
 
 
 def get_version(settings: KafkaSettings) -> str:
@@ -176,7 +199,7 @@ def get_version(settings: KafkaSettings) -> str:
     with _asking(settings, "ask for the version") as admin:
         brokers = admin.describe_cluster()["brokers"]
         for broker in brokers:
-            with contextlib.suppress(KafkaError):  # a broker that has just died is still listed for some seconds
+            with contextlib.suppress(errors.KafkaError):  # a broker that has just died is still listed for some seconds
                 return ".".join(map(str, admin.get_broker_version_data(broker["broker_id"]).broker_version))
         raise TransientError(f"No broker of Kafka at {settings.address} tells its version.", _MISSING_TOPIC_DELAY_S)
 
@@ -186,8 +209,8 @@ def list_volumes(settings: KafkaSettings) -> list[Usage]:
 
     Kafka tells only users that may describe the cluster. **Raises** TransientError.
     """
-    with _asking(settings, "ask for free space") as admin:
-        volumes = []
+    volumes = []
+    with _asking(settings, "ask for free space") as admin, contextlib.suppress(*_NOT_TOLD):
         for broker in admin.describe_log_dirs([]):  # no topics, because only the volumes are of interest
             for directory in broker["log_dirs"]:
                 several = len(broker["log_dirs"]) > 1
@@ -196,7 +219,7 @@ def list_volumes(settings: KafkaSettings) -> list[Usage]:
                 free_bytes = directory["usable_bytes"]
                 if total_bytes > 0:  # -1 for a failed directory, and from brokers before version 3.3
                     volumes.append(Usage(name, total_bytes - free_bytes, total_bytes))
-        return volumes
+    return volumes
 
 
 @contextlib.contextmanager
@@ -205,80 +228,103 @@ def _asking(settings: KafkaSettings, what: str) -> Iterator[KafkaAdminClient]:
         yield admin
 
 
-def _build_requirements(retention_s: float | None) -> list[_Requirement]:
-    return [
-        _Requirement("cleanup.policy", "delete"),
-        _Requirement("retention.ms", str(-1 if retention_s is None else to_ms(retention_s)), is_minimum=True),
-        _Requirement("retention.bytes", "-1", is_minimum=True),
-        _Requirement("max.message.bytes", str(MAX_RECORD_BYTES + RECORD_OVERHEAD_BYTES), is_minimum=True),
-        # With this setting Kafka itself decompresses records. Otherwise a small malicious batch could fill every
-        # reader's memory, and a compression that our library does not support would stop all readers permanently.
-        _Requirement("compression.type", "uncompressed"),
-        # With the writers' timestamps, the broker would reject records of a node whose clock is an hour ahead. If a
-        # node's clock is behind by more than the retention, the broker would delete its records at once.
-        _Requirement("message.timestamp.type", "LogAppendTime"),
-    ]
+def _exists(admin: KafkaAdminClient, settings: KafkaSettings, name: str) -> bool:
+    """Return whether a topic exists. **Raises** UsageError if it exists only under another prefix."""
+    topics = admin.list_topics()
+    if settings.get_topic(name) not in topics:
+        refuse_other_prefix(settings, name, topics)
+    return _count_partitions(admin, settings.get_topic(name)) > 0
+
+
+def refuse_other_prefix(settings: KafkaSettings, name: str, topics: Iterable[str]) -> None:
+    """**Raises** UsageError if a missing topic is among ``topics`` under another prefix.
+
+    A name contains the id of its chain or federation, so the other nodes use that topic.
+    """
+    for other in _list_other_prefixes(settings, name, topics):
+        raise UsageError(
+            f"Kafka at {settings.address} has the topic {other}{name}, but not {settings.get_topic(name)}, so this node "
+            f"would be alone; set FLOBC_KAFKA_TOPIC_PREFIX={other!r} like the other nodes."
+        )
+
+
+def _list_other_prefixes(settings: KafkaSettings, name: str, topics: Iterable[str]) -> list[str]:
+    return sorted({topic.removesuffix(name) for topic in topics if topic.endswith(name)} - {settings.topic_prefix})
 
 
 def _check(
-    admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int, requirements: list[_Requirement]
+    admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int | None, retention_s: float | None
 ) -> None:
-    actual = _count_partitions(admin, name)
+    topic = settings.get_topic(name)
+    actual = _count_partitions(admin, topic)
     if actual == 0:  # each request may go to another broker, and they learn of a new topic at different times
         raise TransientError(
-            f"A broker of Kafka at {settings.address} does not know {name} yet; trying again.", _MISSING_TOPIC_DELAY_S
+            f"A broker of Kafka at {settings.address} does not know {topic} yet; trying again.", _MISSING_TOPIC_DELAY_S
         )
-    if actual != partitions:
+    if partitions not in (None, actual):
         raise UsageError(
-            f"The topic {name} has {actual} partitions, expected {partitions}. This number decides which partition a "
-            "record belongs to. Use the existing number, or create the topic again."
+            f"The topic {topic} has {actual} partitions, expected {partitions}. This number decides which partition a "
+            "record belongs to. Create the topic again with the expected number."
         )
-    _check_requirements(admin, settings, name, requirements)
+    configs = _read_configs(admin, topic)
+    if wrong := [setting for setting in list_unmet(list_settings(retention_s), configs) if setting.is_required]:
+        found = ", and ".join(
+            f"{each.name}={configs[each.name]}, expected {each.describe_expected()}" for each in wrong
+        )
+        raise UsageError(f"The topic {topic} has {found}; fix it with {_describe_fix(settings, topic, wrong)}")
+
+
+def _list_risks(
+    admin: KafkaAdminClient, settings: KafkaSettings, name: str, retention_s: float | None
+) -> Iterator[str]:
+    topic = settings.get_topic(name)
+    for other in _list_other_prefixes(settings, name, admin.list_topics()):
+        yield f"also exists as {other}{name}, which no node here reads; give all nodes one FLOBC_KAFKA_TOPIC_PREFIX."
+    configs = _read_configs(admin, topic)
+    if not configs:
+        yield "may delete records too early, because its settings cannot be checked; allow this user DescribeConfigs."
+    for setting in list_unmet(list_settings(retention_s), configs):
+        if setting.risk:
+            fix = _describe_fix(settings, topic, [setting])
+            yield f"has {setting.name}={configs[setting.name]}, so {setting.risk}; fix it with {fix}"
+
+
+def _describe_fix(settings: KafkaSettings, topic: str, wrong: Iterable[Setting]) -> str:
+    return (
+        f"kafka-configs.sh --bootstrap-server {settings.address} --alter --entity-type topics --entity-name {topic} "
+        f"--add-config {','.join(f'{setting.name}={setting.values[0]}' for setting in wrong)}"
+    )
 
 
 @contextlib.contextmanager
-def _waiting_for_the_maker(settings: KafkaSettings, name: str) -> Iterator[None]:
+def _waiting_for_the_maker(settings: KafkaSettings, topic: str) -> Iterator[None]:
     """Context manager: if this user may not create the topic, raise an error that says which service creates it."""
     try:
         yield
-    except AuthorizationError as error:
+    except errors.AuthorizationError as error:
         raise TransientError(
-            f"Kafka at {settings.address} has no topic {name} yet, and this user may not create it. The first "
-            "validator creates it when it starts; trying again.",
+            f"Kafka at {settings.address} has no topic {topic} yet, and this user may not create it. The first "
+            "validator creates it when it starts, or else Kafka's operator must; trying again.",
             _MISSING_TOPIC_DELAY_S,
         ) from error
 
 
-def _count_partitions(admin: KafkaAdminClient, name: str) -> int:
+def _count_partitions(admin: KafkaAdminClient, topic: str) -> int:
     """Return the topic's number of partitions, 0 if it does not exist. **Raises** an error if access is denied."""
-    description = admin.describe_topics([name])[0]
-    if description["error_code"] == TopicAuthorizationFailedError.errno:
-        raise TopicAuthorizationFailedError(name)
+    description = admin.describe_topics([topic])[0]
+    if description["error_code"] == errors.TopicAuthorizationFailedError.errno:
+        raise errors.TopicAuthorizationFailedError(topic)
     return len(description["partitions"]) if description["error_code"] == 0 else 0
 
 
-def _read_configs(admin: KafkaAdminClient, settings: KafkaSettings, name: str) -> dict[str, str]:
-    """Return all settings of a topic. **Raises** TransientError if the broker that answers tells none."""
-    configs = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
-    if not configs:  # the library drops the broker's error
-        raise TransientError(
-            f"Kafka at {settings.address} tells no settings of {name}: a broker does not know the topic yet, or this "
-            "user lacks the right DescribeConfigs; trying again.",
-            _MISSING_TOPIC_DELAY_S,
-        )
-    return {setting: str(config["value"]) for setting, config in configs.items()}
+def _read_configs(admin: KafkaAdminClient, topic: str) -> dict[str, str]:
+    """Return all settings of a topic, or none if this user may not read them.
 
-
-def _check_requirements(
-    admin: KafkaAdminClient, settings: KafkaSettings, name: str, requirements: list[_Requirement]
-) -> None:
-    configs = _read_configs(admin, settings, name)
-    for requirement in requirements:
-        value = configs[requirement.name]
-        if not requirement.is_met_by(value):
-            minimum = "at least " if requirement.is_minimum and requirement.wanted != "-1" else ""
-            raise UsageError(
-                f"The topic {name} has {requirement.name}={value}, expected {minimum}{requirement.wanted}; fix it with "
-                f"kafka-configs.sh --bootstrap-server {settings.address} --alter --entity-type topics "
-                f"--entity-name {name} --add-config {requirement.name}={requirement.wanted}"
-            )
+    The library drops the broker's error. So a second request rules out a broker that did not know the topic yet.
+    """
+    for pause_s in (0, _MISSING_TOPIC_DELAY_S):
+        time.sleep(pause_s)
+        configs = admin.describe_configs([ConfigResource("topic", topic)], config_filter="all")["topic"][topic]
+        if configs:
+            return {name: str(config["value"]) for name, config in configs.items() if config["value"] is not None}
+    return {}

@@ -14,15 +14,22 @@ from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
 from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals, stop_network_thread
+from flobc.adapters.kafka.patches import (
+    LOGIN_REFUSED,
+    prepare_library,
+    raise_refusals,
+    report_throttling,
+    stop_network_thread,
+)
+from flobc.adapters.kafka.tokens import TokenEndpoint, TokenProvider, get_token_provider
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.tls_diagnosis import ask_for_refusal, connect_directly
 
 RECORD_OVERHEAD_BYTES = 256
 """Space for the metadata that Kafka adds: 61 bytes per batch, at most 26 per record, and a margin."""
-MAX_RECORD_BYTES = 1_048_588 - RECORD_OVERHEAD_BYTES
-"""Limit for the size of a record's key and value together. By default, a broker's message.max.bytes is 1,048,588."""
+MAX_RECORD_BYTES = 1024 * 1024 - RECORD_OVERHEAD_BYTES
+"""Limit for the size of a record's key and value together. Brokers and their policies usually allow a mebibyte."""
 
 
 class SocketSelector(selectors.PollSelector):
@@ -52,6 +59,9 @@ class KafkaSettings:
       first waits for this answer.
     - ``linger_s``: how long an appended record waits for further ones, which then share a request.
     - ``proxy``: the HTTP proxy through which all connections go, if any.
+    - ``token_source``, ``sasl_extensions``: for OAUTHBEARER, an endpoint or a file, and names with values.
+    - ``topic_prefix``: what precedes the name of every topic.
+    - ``on_throttle``: called in a thread of the library with the seconds for which a broker's quota pauses a connection.
     """
 
     address: str
@@ -71,6 +81,19 @@ class KafkaSettings:
     fetch_wait_s: float = 0.5
     proxy: HttpProxy | None = None
     linger_s: float = 0
+    token_source: TokenEndpoint | Path | None = None
+    sasl_extensions: tuple[tuple[str, str], ...] = ()
+    topic_prefix: str = ""
+    on_throttle: Callable[[float], None] | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def token_provider(self) -> TokenProvider | None:
+        """What gives the tokens for OAUTHBEARER, or None."""
+        return self.token_source and get_token_provider(self.token_source, self.sasl_extensions)
+
+    def get_topic(self, name: str) -> str:
+        """Return the name under which Kafka knows a topic."""
+        return self.topic_prefix + name
 
     def build_options(self) -> dict[str, Any]:
         """Return the options that every kind of client takes."""
@@ -86,6 +109,7 @@ class KafkaSettings:
             "sasl_mechanism": self.sasl_mechanism,
             "sasl_plain_username": self.sasl_username,
             "sasl_plain_password": self.sasl_password,
+            "sasl_oauth_token_provider": self.token_provider,
             "ssl_cafile": self.tls_ca_file and str(self.tls_ca_file),
             "ssl_certfile": self.tls_certificate_file and str(self.tls_certificate_file),
             "ssl_keyfile": self.tls_key_file and str(self.tls_key_file),
@@ -160,6 +184,8 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
     has_tls = settings.security_protocol.endswith("SSL")
     if has_tls:
         build_context(settings)
+    if settings.token_provider is not None:
+        settings.token_provider.get_token()  # in the library's thread, its errors would be lost
     try:
         return _open_past_hung_broker(kind, settings, options)
     except TransientError as error:
@@ -202,6 +228,8 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
     def open_connections(**configs: Any) -> Any:
         opened.append(KafkaNetClient(**configs))
         raise_refusals(opened[-1])
+        if settings.on_throttle is not None:
+            report_throttling(opened[-1], settings.on_throttle)
         return opened[-1]
 
     with in_our_words(settings, "connect"):
@@ -241,8 +269,9 @@ def explain_error(error: BaseException, settings: KafkaSettings, what: str) -> F
         return DataError(f"Cannot {what}: a record at {server} is broken ({reason}); restore the topic.")
     if isinstance(error, _REFUSED) or "AuthorizationFailedError" in reason:
         # if a producer has no right to write, the library raises a general error, and only its text says why
+        login = "user, password" if settings.token_source is None else "token, SASL extensions"
         return UsageError(
-            f"Cannot {what}: {server} refuses it ({reason}); correct the user, password or access rights."
+            f"Cannot {what}: {server} refuses it ({reason}); correct the {login}, topic prefix or access rights."
         )
     if isinstance(error, _UNSUITABLE):
         return UsageError(f"Cannot {what}: {server} rejects it ({reason}); correct the topic's name or settings.")

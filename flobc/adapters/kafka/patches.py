@@ -1,4 +1,4 @@
-"""Fixes three faults of the library kafka-python at run time. They do not affect the protocol.
+"""Fixes four faults of the library kafka-python at run time. They do not affect the protocol.
 
 - **Only one thread at a time compiles a decoder.** When the library receives the first answer of a type, it compiles a
   decoder for this type. Meanwhile it replaces an attribute that all threads share. If another thread reads the
@@ -6,9 +6,12 @@
   records, not even a new consumer.
 - **Only the first few headers of a record are read**, because they contain its traces. The library creates a tuple for
   every header, and a record may have half a million. It also fails permanently if a header's name is not text.
+- **A compressed batch is not decompressed**, and counts as one empty record (WIRE-15). The library would decompress it
+  without a limit, or fail permanently if it lacks the codec. Our writers never compress.
 - **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
 
-The library also has no public way to read a topic's id, or to stop the threads of a failed client.
+The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to stop the
+threads of a failed client.
 
 Only this module uses private parts of the library. If another version lacks such a part, the fix that needs it is
 skipped with a warning.
@@ -21,12 +24,14 @@ import functools
 import logging
 import pkgutil
 import threading
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import kafka  # type: ignore[import-untyped]
 from kafka import errors
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
+from kafka.net.connection import KafkaConnection  # type: ignore[import-untyped]
 from kafka.record.default_records import ControlRecord, DefaultRecord, DefaultRecordBatch  # type: ignore[import-untyped]
 from kafka.record.util import decode_varint  # type: ignore[import-untyped]
 
@@ -92,6 +97,85 @@ def _hear_last_words(transport: Any) -> None:
         return data, end
 
     transport._sock_recv = receive_words_first
+
+
+def report_throttling(client: Any, on_throttle: Callable[[float], None]) -> None:
+    """Call ``on_throttle`` with the seconds by which a broker's answer pauses a connection of this client further."""
+    manager: Any = getattr(client, "_manager", None)
+    if not (hasattr(manager, "get_connection") and hasattr(KafkaConnection, "_maybe_throttle")):
+        _warn_of_skipped_fix("throttled connections")
+        return
+    get_connection = manager.get_connection
+
+    def get_and_listen(*arguments: Any, **options: Any) -> Any:
+        connection = get_connection(*arguments, **options)
+        if "_maybe_throttle" not in vars(connection):
+            _hear_throttling(connection, on_throttle)
+        return connection
+
+    manager.get_connection = get_and_listen
+
+
+def _hear_throttling(connection: Any, on_throttle: Callable[[float], None]) -> None:
+    throttle = connection._maybe_throttle
+    until_s = 0.0
+
+    def throttle_and_report(response: Any) -> None:
+        nonlocal until_s
+        throttle(response)
+        now_s = time.monotonic()
+        # The answers to requests that were on their way together all name the same pause.
+        added_s = now_s + getattr(response, "throttle_time_ms", 0) / 1000 - max(until_s, now_s)
+        if added_s > 0:
+            until_s = max(until_s, now_s) + added_s
+            on_throttle(added_s)
+
+    connection._maybe_throttle = throttle_and_report
+
+
+def skip_compressed(consumer: Any) -> None:
+    """Make a consumer read each compressed batch as one empty record."""
+    fetcher: Any = getattr(consumer, "_fetcher", None)
+    if not hasattr(fetcher, "PartitionRecords"):
+        _warn_of_skipped_fix("compressed records")
+        return
+    parse = fetcher.PartitionRecords
+
+    def parse_uncompressed(offset: int, partition: Any, records: Any, *arguments: Any, **options: Any) -> Any:
+        return parse(offset, partition, _UncompressedBatches(records, partition.topic), *arguments, **options)
+
+    fetcher.PartitionRecords = parse_uncompressed
+
+
+class _UncompressedBatches:
+    def __init__(self, records: Any, topic: str) -> None:
+        self._records = records
+        self._topic = topic
+
+    def next_batch(self) -> Any:
+        batch = self._records.next_batch()
+        if batch is None or not batch.compression_type:
+            return batch
+        _warn_of_compression(self._topic)
+        return _EmptiedBatch(batch)
+
+
+class _EmptiedBatch:
+    """A batch with one empty record at its last offset, so that a reader's position passes it."""
+
+    def __init__(self, batch: Any) -> None:
+        self._batch = batch
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._batch, name)
+
+    def __iter__(self) -> Iterator[Any]:
+        yield DefaultRecord(0, self.last_offset, self.max_timestamp, self.timestamp_type, None, None, [])
+
+
+@functools.cache  # once for each topic, because an attacker could flood the log
+def _warn_of_compression(topic: str) -> None:
+    logger.warning("Compressed records in %s are ignored; no node writes such records.", topic)
 
 
 HEADER = "traceparent"

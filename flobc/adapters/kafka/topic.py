@@ -19,7 +19,7 @@ from typing import Any, Self
 from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
 from kafka.errors import LogTruncationError, OffsetOutOfRangeError, RequestTimedOutError  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.admin import delete_records
+from flobc.adapters.kafka.admin import delete_records, refuse_other_prefix
 from flobc.adapters.kafka.connection import (
     MAX_RECORD_BYTES,
     KafkaSettings,
@@ -29,7 +29,7 @@ from flobc.adapters.kafka.connection import (
     to_ms,
 )
 from flobc.adapters.kafka.download_progress import DownloadProgress
-from flobc.adapters.kafka.patches import get_topic_id, read_traces, write_traces
+from flobc.adapters.kafka.patches import get_topic_id, read_traces, skip_compressed, write_traces
 from flobc.adapters.kafka.producer import RecordWriter
 from flobc.errors import DataError, FlobcError, LogLostError, TransientError
 from flobc.ports.telemetry import SILENCE, Meter
@@ -62,6 +62,7 @@ class KafkaTopic:
     connection for writing is opened at the first ``append``. Callbacks of a future run in a thread of Kafka's client
     and must not block.
 
+    - ``name``: the topic's name, without the prefix of ``settings``.
     - ``meter``, ``label``: where to record metrics, and the topic's name in them.
     - ``forgets``: whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
       again is read from its start. If not, both cases are errors, because a complete log must not miss any record.
@@ -76,28 +77,41 @@ class KafkaTopic:
         self._label = label
         for what in ("publish", "read"):  # start at 0, because Prometheus's increase() misses the first sample
             meter.add(f"flobc_kafka_{what}_errors_total", 0, topic=label)
-        self._settings = settings
-        self._topic = name
+        meter.add("flobc_kafka_throttled_seconds_total", 0, topic=label)
+        self._name = name
+        self._topic = settings.get_topic(name)
+        self._report_throttle = settings.on_throttle
+        self._paused_until_s = 0.0
+        self._settings = replace(settings, on_throttle=self._on_reader_throttle)
         self._forgets = forgets
         self._stretch = 1
         self._opened_s = time.monotonic()
         self._download = DownloadProgress()
-        self._consumer = _open_consumer(settings, self._download)
+        self._consumer = _open_consumer(self._settings, self._download)
         try:
-            self._partitions = [TopicPartition(name, number) for number in range(self._count_partitions())]
+            self._partitions = self._list_partitions()
         except BaseException:
             self._consumer.close()
             raise
-        self.topic_id = get_topic_id(self._consumer, name)
+        self.topic_id = get_topic_id(self._consumer, self._topic)
         self._consumer.assign(self._partitions)
-        self._heard_s = self._polled_s = time.monotonic()
+        self._heard_s = self._polled_s = self._counted_s = time.monotonic()
         self._waiting_since_s: float | None = None
         self._exchanges = 0
         self._is_receiving = False
         self._newest_ms = 0
         self._next: dict[int, int] = {}
         self.seek({})
-        self._writer = RecordWriter(settings, name)
+        self._writer = RecordWriter(replace(settings, on_throttle=self._on_throttle), self._topic)
+
+    def _on_throttle(self, pause_s: float) -> None:
+        self._meter.add("flobc_kafka_throttled_seconds_total", pause_s, topic=self._label)
+        if self._report_throttle is not None:
+            self._report_throttle(pause_s)
+
+    def _on_reader_throttle(self, pause_s: float) -> None:
+        self._paused_until_s = max(self._paused_until_s, time.monotonic()) + pause_s
+        self._on_throttle(pause_s)
 
     @property
     def partitions(self) -> int:
@@ -156,6 +170,7 @@ class KafkaTopic:
             self._reopen(self._stretch // 2)
         begun_s = time.monotonic()
         with in_our_words(self._settings, f"read {self._topic}"):
+            self._follow_partitions()
             entries = self._poll(timeout_s)
         self._download.on_poll(begun_s, has_records=bool(entries))
         self._is_receiving = self._download.is_receiving
@@ -173,6 +188,9 @@ class KafkaTopic:
             self._heard_s = time.monotonic()
             self._waiting_since_s = None
             self._adapt_to_link()
+        elif time.monotonic() < self._paused_until_s:  # a quota explains the silence
+            self._heard_s = time.monotonic()
+            self._waiting_since_s = None
         elif time.monotonic() - self._heard_s > _SILENCE_S:
             try:
                 self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
@@ -186,6 +204,17 @@ class KafkaTopic:
             for partition, records in entries.items()
             for record in records
         ]
+
+    def _follow_partitions(self) -> None:
+        """Also read the partitions that an operator has added, because a writer that starts later uses them."""
+        if time.monotonic() - self._counted_s < _PAUSE_S:
+            return
+        self._counted_s = time.monotonic()
+        count = len(self._consumer.partitions_for_topic(self._topic))
+        if count > self.partitions:
+            self._partitions = [TopicPartition(self._topic, number) for number in range(count)]
+            self._consumer.assign(self._partitions)
+            self.seek(self._next)
 
     def _poll(self, timeout_s: float) -> dict[TopicPartition, list[Any]]:
         if time.monotonic() - self._polled_s > _PAUSE_S:
@@ -364,7 +393,7 @@ class KafkaTopic:
 
     def forget(self, positions: Mapping[int, int]) -> None:
         """Delete all records before these offsets. Kafka frees the space when a whole segment is deleted."""
-        delete_records(self._settings, self._topic, positions)
+        delete_records(self._settings, self._name, positions)
 
     def close(self, timeout_s: float) -> None:
         """Wait until appended records are acknowledged, then close all connections."""
@@ -377,16 +406,18 @@ class KafkaTopic:
     def __exit__(self, *exception: object) -> None:
         self.close(_ACKNOWLEDGED_S)
 
-    def _count_partitions(self) -> int:
+    def _list_partitions(self) -> list[TopicPartition]:
         with in_our_words(self._settings, f"find {self._topic}"):
             partitions: set[int] | None = self._consumer.partitions_for_topic(self._topic)
+            if not partitions:
+                refuse_other_prefix(self._settings, self._name, self._consumer.topics())
         if not partitions:
             raise TransientError(
                 f"Kafka at {self._settings.address} has no topic {self._topic} yet. The first validator creates it "
                 "when it starts; trying again.",
                 _MISSING_TOPIC_DELAY_S,
             )
-        return len(partitions)
+        return [TopicPartition(self._topic, number) for number in range(len(partitions))]
 
 
 def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[float, bytes]]:
@@ -394,6 +425,7 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
 
     Each comes with the time at which the broker appended it, in seconds since 1970. **Raises** TransientError.
     """
+    name = settings.get_topic(name)
     partition = TopicPartition(name, 0)
     timeout_ms = to_ms(settings.request_timeout_s)
     with (
@@ -415,7 +447,7 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
 
 
 def _open_consumer(settings: KafkaSettings, download: DownloadProgress, stretch: int = 1) -> KafkaConsumer:
-    return open_client(
+    consumer = open_client(
         KafkaConsumer,
         replace(settings, request_timeout_s=stretch * settings.request_timeout_s),
         selector=lambda: download.selector,
@@ -428,3 +460,5 @@ def _open_consumer(settings: KafkaSettings, download: DownloadProgress, stretch:
         allow_auto_create_topics=False,
         metrics_enabled=False,
     )
+    skip_compressed(consumer)
+    return consumer

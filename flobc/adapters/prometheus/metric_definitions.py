@@ -177,6 +177,11 @@ KAFKA = (
     Metric("flobc_kafka_publish_seconds", "Seconds from an append until Kafka acknowledged it.", ("topic",), _ANSWER_S),
     Metric("flobc_kafka_sent_bytes_total", "Bytes of acknowledged keys and values.", ("topic",)),
     Metric("flobc_kafka_publish_errors_total", "Appends that were not acknowledged.", ("topic",)),
+    Metric(
+        "flobc_kafka_throttled_seconds_total",
+        "Seconds for which a broker's quota has paused connections, summed over the connections.",
+        ("topic",),
+    ),
 )
 REDIS = (
     Metric("flobc_blocks_recorded_total", "Blocks that this ledger has found in the store or written to it."),

@@ -205,7 +205,7 @@ class RedisClient:
 
 
 def check_server(client: RedisClient) -> None:
-    """Check that the server takes writes and never loses data: AOF enabled, no eviction, version 6.2 or newer.
+    """Check that the server takes writes and keeps its data: an AOF or a replica, no eviction, version 6.2 or newer.
 
     **Raises** UsageError that names a wrong setting and the command to fix it, TransientError if Redis is unreachable
     or a replica.
@@ -219,22 +219,22 @@ def check_server(client: RedisClient) -> None:
     version = str(info.get("redis_version", "0.0"))
     if _parse_version(version) < _OLDEST_VERSION:
         raise UsageError(f"Redis at {client.address} has version {version}, but 6.2 or newer is required; upgrade it.")
-    aof = "yes" if str(info.get("aof_enabled")) == "1" else "no"
-    for setting, expected, actual, why in (
-        ("appendonly", "yes", aof, "a crash would lose certified blocks"),
-        (
-            "maxmemory-policy",
-            "noeviction",
-            str(info.get("maxmemory_policy")),
-            "the server would drop parts of blocks and models when memory runs short",
-        ),
-    ):
-        if actual != expected:
-            host, _, port = ("MASTER:PORT" if "/" in client.address else client.address).rpartition(":")
-            raise UsageError(
-                f"Redis at {client.address} has {setting} {actual} instead of {expected}, so {why}; fix it "
-                f"with: redis-cli -h {host.strip('[]')} -p {port} CONFIG SET {setting} {expected}"
-            )
+    # A master keeps its backlog for an hour after its last replica has gone, and a promoted replica has one too. So a
+    # ledger can start while a failover has left the master alone.
+    if not (info.get("aof_enabled") or info.get("connected_slaves") or info.get("repl_backlog_active")):
+        why = "has appendonly no and no replica, so a crash would lose certified blocks; add a replica, or"
+        raise _build_setting_error(client, why, "appendonly yes")
+    policy = str(info.get("maxmemory_policy"))
+    if policy != "noeviction" and not policy.startswith("volatile-"):  # these evict only keys that expire; ours do not
+        why = f"has maxmemory-policy {policy}, so it would drop parts of blocks and models when memory runs short;"
+        raise _build_setting_error(client, f"{why} set noeviction at its provider, or", "maxmemory-policy noeviction")
+
+
+def _build_setting_error(client: RedisClient, why: str, setting: str) -> UsageError:
+    host, _, port = ("MASTER:PORT" if "/" in client.address else client.address).rpartition(":")
+    return UsageError(
+        f"Redis at {client.address} {why} fix it with: redis-cli -h {host.strip('[]')} -p {port} CONFIG SET {setting}"
+    )
 
 
 def _build_replica_error(address: str) -> TransientError:

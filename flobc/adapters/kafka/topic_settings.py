@@ -1,0 +1,185 @@
+"""The settings of topics: which ones a chain needs, which ones it only prefers, and what a broker's policy allows.
+
+Theory of operation: a policy answers a request for a new topic with yes or no, and at best names its first objection.
+So if it refuses the whole request, ``negotiate`` finds a small request that it accepts, and adds one setting after the
+other. These are trials (``validate_only``), which create nothing. A refused setting keeps the broker's default. That is
+an error only if the chain needs another value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from flobc.adapters.kafka.connection import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES, to_ms
+
+COPIES = 3
+"""With three copies, of which two must have each record, a topic loses nothing and stays writable if a broker fails."""
+SEGMENT_BYTES = 16 * 1024 * 1024
+"""Size of a segment of the log topic. So much more than the kept records may be on the broker's disk."""
+BROKERS_CHOICE = -1
+"""As the number of partitions or copies of a new topic: the broker's default."""
+_UNLIMITED = "-1"
+_LARGER_SEGMENTS_BYTES = (4 * SEGMENT_BYTES, 8 * SEGMENT_BYTES)
+"""For policies that demand 50 or 100 MiB. The default is a gibibyte."""
+_LONGER_MS = (3_600_000, 4 * 3_600_000, 24 * 3_600_000)
+"""For policies that demand an hour, four hours or a day. The defaults are a week."""
+_IN_SYNC = "min.insync.replicas"
+
+
+@dataclass(frozen=True)
+class Setting:
+    """A setting of a topic, and the values to ask for, the best one first.
+
+    - ``is_required``: whether the chain cannot work with another value.
+    - ``is_minimum``: whether any larger number than the first value is good too.
+    - ``risk``: what can happen with another value, if that is more than a fuller disk.
+    """
+
+    name: str
+    values: tuple[str, ...]
+    is_required: bool = False
+    is_minimum: bool = False
+    risk: str = ""
+
+    def is_met_by(self, actual: str) -> bool:
+        """Return whether a topic's value is good."""
+        if actual in self.values or not self.is_minimum:
+            return actual in self.values
+        return actual == _UNLIMITED or (self.values[0] != _UNLIMITED and int(actual) >= int(self.values[0]))
+
+    def describe_expected(self) -> str:
+        """Return the good values in words."""
+        if self.is_minimum and self.values[0] != _UNLIMITED:
+            return f"at least {self.values[0]}"
+        return " or ".join(self.values)
+
+
+def list_settings(retention_s: float | None) -> list[Setting]:
+    """Return the settings of a topic that keeps records for at least ``retention_s``, or for ever if it is None."""
+    return [
+        Setting("cleanup.policy", ("delete",), is_required=True),
+        *(_list_permanent_settings() if retention_s is None else _list_expiring_settings(to_ms(retention_s))),
+        Setting(
+            "max.message.bytes", (str(MAX_RECORD_BYTES + RECORD_OVERHEAD_BYTES),), is_required=True, is_minimum=True
+        ),
+        # Readers never decompress a record (``patches.py``), so the broker must not compress ours. If it decompresses
+        # those of other programs, they arrive too.
+        Setting("compression.type", ("uncompressed", "producer"), is_required=True),
+        Setting(
+            "message.timestamp.type",
+            ("LogAppendTime",),
+            risk="Kafka may refuse or delete the records of a node whose clock is wrong",
+        ),
+        Setting(
+            "unclean.leader.election.enable", ("false",), risk="the failure of a broker can lose acknowledged records"
+        ),
+    ]
+
+
+def _list_permanent_settings() -> list[Setting]:
+    return [
+        Setting("retention.ms", (_UNLIMITED,), is_required=True, is_minimum=True),
+        Setting("retention.bytes", (_UNLIMITED,), is_required=True, is_minimum=True),
+        # Kafka deletes only whole segments.
+        Setting("segment.bytes", tuple(map(str, (SEGMENT_BYTES, *_LARGER_SEGMENTS_BYTES)))),
+        # Validators flush their seals. If a power failure took the log's newest records, the chain could not continue,
+        # so a broker without replicas must flush them too.
+        Setting("flush.messages", ("1",)),
+    ]
+
+
+def _list_expiring_settings(retention_ms: int) -> list[Setting]:
+    times = tuple(map(str, (retention_ms, *(each for each in _LONGER_MS if each > retention_ms))))
+    return [
+        Setting("retention.ms", times, is_required=True, is_minimum=True),
+        Setting("retention.bytes", (_UNLIMITED,), risk="Kafka may delete records before all nodes have read them"),
+        Setting("segment.ms", times),
+    ]
+
+
+def list_unmet(settings: Iterable[Setting], configs: Mapping[str, str]) -> list[Setting]:
+    """Return the settings whose value is not good. Services that only imitate Kafka do not tell all values."""
+    return [each for each in settings if each.name in configs and not each.is_met_by(configs[each.name])]
+
+
+def get_wanted_in_sync(copies: int) -> int:
+    """Return how many copies must have a record before it counts: two, unless one broker's loss would stop writes."""
+    return 2 if copies >= COPIES else 1
+
+
+@dataclass(frozen=True)
+class NewTopic:
+    """A request for a new topic."""
+
+    partitions: int
+    copies: int
+    configs: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A broker's answer to a request: why it refuses, or else the topic's copies and settings, as far as it tells."""
+
+    refusal: str | None
+    copies: int = 1
+    configs: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Offer:
+    """The best request that a broker accepts, its answer, and its reason for each setting that it refuses."""
+
+    request: NewTopic
+    answer: Answer
+    refused: Mapping[Setting, str] = field(default_factory=dict)
+
+    def list_missing(self) -> list[Setting]:
+        """Return the refused settings that the chain needs, and whose default is known to be no good either."""
+        return [each for each in list_unmet(self.refused, self.answer.configs) if each.is_required]
+
+
+def negotiate(
+    try_out: Callable[[NewTopic], Answer], partitions: Sequence[int], copies: int, settings: Sequence[Setting]
+) -> Offer:
+    """Return the best request that ``try_out`` accepts. If there is none, the offer's answer has a refusal.
+
+    ``partitions`` are the acceptable numbers, the best one first.
+    """
+    best = NewTopic(partitions[0], copies, _choose_best([*settings, _build_in_sync(copies)]))
+    if (answer := try_out(best)).refusal is None:
+        return Offer(best, answer)
+    for count in partitions:
+        for choice in (copies, BROKERS_CHOICE):
+            # A policy may also insist that a request states the retention, or the copies in sync.
+            for stated in ((), (_IN_SYNC,), ("retention.ms",), (_IN_SYNC, "retention.ms", "cleanup.policy")):
+                request = NewTopic(count, choice, {name: best.configs[name] for name in stated})
+                if (first := try_out(request)).refusal is None:
+                    return _add_settings(try_out, Offer(request, first), [*settings, _build_in_sync(first.copies)])
+    needed = replace(
+        best, configs=_choose_best([*(each for each in settings if each.is_required), _build_in_sync(copies)])
+    )
+    answer = try_out(needed)
+    return Offer(needed, answer) if answer.refusal else _add_settings(try_out, Offer(needed, answer), settings)
+
+
+def _add_settings(try_out: Callable[[NewTopic], Answer], offer: Offer, settings: Iterable[Setting]) -> Offer:
+    for setting in settings:
+        reason = None
+        for value in setting.values:
+            request = replace(offer.request, configs={**offer.request.configs, setting.name: value})
+            if (answer := try_out(request)).refusal is None:
+                offer = Offer(request, answer, offer.refused)
+                break
+            reason = reason or answer.refusal
+        else:
+            offer = replace(offer, refused={**offer.refused, setting: str(reason)})
+    return offer
+
+
+def _build_in_sync(copies: int) -> Setting:
+    return Setting(_IN_SYNC, (str(get_wanted_in_sync(copies)),), is_minimum=True)
+
+
+def _choose_best(settings: Iterable[Setting]) -> dict[str, str]:
+    return {setting.name: setting.values[0] for setting in settings}
