@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import dataclasses
 import platform
+import ssl
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
@@ -22,16 +23,19 @@ from flobc.adapters.kafka import (
     COPIES,
     KafkaSettings,
     Replication,
+    TokenEndpoint,
     check_topic,
     describe_replication,
     get_version,
     get_wanted_in_sync,
+    list_brokers,
     list_risks,
     list_volumes,
     read_newest,
     read_socket_buffers,
 )
 from flobc.adapters.redis.client import RedisClient, check_server
+from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
 from flobc.analysis.problem_notices import Notice, list_sentences, read_notices
@@ -44,8 +48,10 @@ from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
 from flobc.node.retention import compute_updates_window_s
+from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
+from flobc.ports.tls_diagnosis import ask_for_expiry, connect_directly
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
@@ -55,6 +61,8 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.runtime import connection_monitor
+from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
@@ -172,13 +180,18 @@ def check_kafka(
 
     ``rounds`` is the height at which training ends, if it does. ``client`` knows the chain's reconfigurations.
     """
+    pauses_s: list[float] = []
     try:
-        settings = dataclasses.replace(find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5)
+        settings = dataclasses.replace(
+            find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5, on_throttle=pauses_s.append
+        )
+        yield from check_own_certificates("KAFKA", settings.tls_ca_file, settings.tls_certificate_file)
         yield CheckResult("ok", "Kafka", f"answers at {address}, version {get_version(settings)} or newer")
     except FlobcError as error:
         yield CheckResult("problem", "Kafka", str(error))
         return
     try:
+        yield from _check_kafka_certificates(settings)
         yield from check_socket_buffers(read_socket_buffers(settings))
         yield from (check_store(usage, root) for usage in list_volumes(settings))
     except FlobcError as error:  # the other brokers may serve the chain
@@ -187,8 +200,60 @@ def check_kafka(
         yield CheckResult(
             "warning", "topics and progress", "not checked, because the genesis is missing; give --genesis."
         )
-        return
-    yield from _check_topics(settings, client or LightClient(genesis), genesis, rounds)
+    else:
+        yield from _check_topics(settings, client or LightClient(genesis), genesis, rounds)
+    if pauses_s:
+        yield CheckResult("warning", "Kafka's quota", describe_throttling(f"this command for {sum(pauses_s):.1f} s"))
+
+
+def _check_kafka_certificates(settings: KafkaSettings) -> Iterator[CheckResult]:
+    if settings.security_protocol.endswith("SSL"):
+        files = (settings.tls_ca_file, settings.tls_certificate_file, settings.tls_key_file)
+        yield from check_server_certificates("Kafka", list_brokers(settings), _build_context(*files), settings.proxy)
+    endpoint = settings.token_source
+    if isinstance(endpoint, TokenEndpoint) and endpoint.has_tls:
+        yield from check_server_certificates(
+            "token endpoint", [endpoint.address], endpoint.build_context(), endpoint.proxy
+        )
+
+
+def check_own_certificates(prefix: str, ca: Path | None, certificate: Path | None) -> Iterator[CheckResult]:
+    """Yield when the files of the variables ``FLOBC_<prefix>_CA`` and ``FLOBC_<prefix>_CERTIFICATE`` expire."""
+    files = {f"FLOBC_{prefix}_{kind}": path for kind, path in (("CA", ca), ("CERTIFICATE", certificate)) if path}
+    for name, expiry_s in read_expiries(files).items():
+        yield check_expiry(f"certificate in {name}", expiry_s, time.time())
+
+
+def check_server_certificates(
+    role: str,
+    addresses: Iterable[str],
+    context: ssl.SSLContext,
+    proxy: HttpProxy | None = None,
+    server_name: str | None = None,
+) -> Iterator[CheckResult]:
+    """Yield when the servers' certificates expire. Other checks report a server that makes no TLS connection."""
+    for address in addresses:
+        expiry_s = ask_for_expiry(address, context, connect_directly if proxy is None else proxy.connect, server_name)
+        if expiry_s is not None:
+            yield check_expiry(f"certificate of {role} {address}", expiry_s, time.time())
+
+
+def check_expiry(check: str, expiry_s: float, now_s: float) -> CheckResult:
+    """Return whether a certificate is valid for long enough."""
+    level: Level = "problem" if expiry_s <= now_s else "warning" if is_expiring(expiry_s, now_s) else "ok"
+    return CheckResult(level, check, describe_expiry(expiry_s, now_s))
+
+
+def _build_context(ca: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with suppress(OSError):  # other checks report a file that cannot be used
+        if ca is None:
+            context.load_default_certs()
+        else:
+            context.load_verify_locations(ca)
+        if certificate is not None:
+            context.load_cert_chain(certificate, key, "")
+    return context
 
 
 def _check_topics(
@@ -314,7 +379,9 @@ def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]])
 def check_redis(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
     """Yield whether Redis answers, persists its data, has free memory, and has the right time."""
     try:
-        with closing(RedisClient(find_redis(address, "flobc" if genesis is None else get_prefix(genesis)))) as client:
+        settings = find_redis(address, "flobc" if genesis is None else get_prefix(genesis))
+        yield from _check_redis_certificates(settings)
+        with closing(RedisClient(settings)) as client:
             info = client.get_info()
             # Valkey also reports the version of Redis that it is compatible with
             release = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version")
@@ -325,6 +392,14 @@ def check_redis(address: str, genesis: Genesis | None, root: Path | None = None)
             yield check_clock("Redis's clock", int(seconds) + int(microseconds) / 1e6 - time.time())
     except FlobcError as error:
         yield CheckResult("problem", "Redis", str(error))
+
+
+def _check_redis_certificates(settings: RedisSettings) -> Iterator[CheckResult]:
+    if settings.tls:
+        yield from check_own_certificates("REDIS", settings.tls_ca, settings.tls_certificate)
+        servers = [show_address(*server) for server in settings.sentinels or ((settings.host, settings.port),)]
+        context = _build_context(settings.tls_ca, settings.tls_certificate, settings.tls_key)
+        yield from check_server_certificates("Sentinel" if settings.sentinels else "Redis", servers, context)
 
 
 def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
@@ -355,6 +430,17 @@ def check_clock(name: str, ahead_s: float) -> CheckResult:
             "timedatectl set-ntp true",
         )
     return CheckResult("ok", name, f"differs from this machine's clock by {ahead_s:+.1f} s")
+
+
+def check_grpc_certificates(ledgers: Sequence[str], validators: Sequence[str]) -> Iterator[CheckResult]:
+    """Yield when the certificates for mutual TLS expire. **Raises** UsageError when the settings are wrong."""
+    if (tls := find_tls()) is None:
+        return
+    yield from check_own_certificates("GRPC", tls.ca, tls.certificate)
+    context = _build_context(tls.ca, tls.certificate, tls.key)
+    context.set_alpn_protocols(["h2"])  # gRPC's server accepts nothing else
+    for role, addresses in (("ledger", ledgers), ("validator", validators)):
+        yield from check_server_certificates(role, addresses, context, tls.proxy, tls.server_name)
 
 
 def check_serving(role: str, addresses: tuple[str, ...]) -> Iterator[CheckResult]:
@@ -438,11 +524,13 @@ MAX_NAMED = 5
 
 
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
-    """Yield what the nodes of a local system have reported: why they do not take part, and backdoors."""
+    """Yield what the nodes of a local system have reported: why they take no part, backdoors, and warnings."""
     for directory in sorted((root / "nodes").glob("*")):
         yield from map(describe_health_issue, read_health_issues(directory))
         for line in read_health_issues(directory, BACKDOORS_FILE_NAME):
             yield describe_backdoor(directory.name, line)
+        for line in read_health_issues(directory, connection_monitor.FILE_NAME):
+            yield CheckResult("warning", directory.name, line)
 
 
 def describe_health_issue(line: str) -> CheckResult:
@@ -622,6 +710,8 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
         )
     if subject.redis is not None:
         yield from check_redis(subject.redis, subject.genesis, subject.root)
+    if subject.ledgers or subject.validators:
+        yield from check_grpc_certificates(subject.ledgers, subject.validators)
     if subject.validators:
         yield from check_serving("validator", subject.validators)
     if subject.ledgers:

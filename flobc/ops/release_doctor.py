@@ -14,6 +14,7 @@ from functools import partial
 from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.doctor import CheckResult, Level, describe_backdoor, describe_health_issue
+from flobc.runtime import connection_monitor
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME
 from flobc.text.formatting import show_count
 
@@ -36,7 +37,7 @@ def examine_release(release: Release, rounds: int | None = None) -> Iterator[Che
     yield from check_pods(release, workloads, pods)
     rounds = rounds or max((int(each.environment.get("FLOBC_ROUNDS", 0)) for each in workloads), default=0)
     yield from check_servers(release, workloads, pods, rounds)
-    nodes = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator")]
+    nodes = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator", "ledger")]
     with ThreadPoolExecutor(_THREADS, "flobc-doctor") as threads:
         findings = [finding for found in threads.map(partial(_check_node, release), nodes) for finding in found]
     yield from dict.fromkeys(findings)
@@ -119,11 +120,15 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
     """Return what the service in a pod has reported in its data directory."""
     try:
         # grep puts the name of its file before each line, and says nothing about a missing file.
-        command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {FILE_NAME} {BACKDOORS_FILE_NAME}']
+        files = f"{FILE_NAME} {BACKDOORS_FILE_NAME} {connection_monitor.FILE_NAME}"
+        command = ["sh", "-c", f'cd "$FLOBC_DATA" && grep -s "" {files}']
         lines = release.run(pod, command, _FILE_S).stdout.splitlines()
     except FlobcError as error:
         return [CheckResult("warning", "reports of nodes", f"not read: {error}")]
-    return [
-        describe_health_issue(line) if file == FILE_NAME else describe_backdoor(pod.name, line)
-        for file, _, line in (line.partition(":") for line in lines)
-    ]
+    return [_describe_line(pod, file, line) for file, _, line in (line.partition(":") for line in lines)]
+
+
+def _describe_line(pod: Pod, file: str, line: str) -> CheckResult:
+    if file == connection_monitor.FILE_NAME:
+        return CheckResult("warning", pod.name, line)
+    return describe_health_issue(line) if file == FILE_NAME else describe_backdoor(pod.name, line)

@@ -22,6 +22,21 @@ def connect_directly(address: str) -> socket.socket:
     return socket.create_connection((host.strip("[]"), int(port)), CONNECT_S)
 
 
+def ask_for_expiry(
+    address: str,
+    context: ssl.SSLContext,
+    connect: Callable[[str], socket.socket] = connect_directly,
+    server_name: str | None = None,
+) -> float | None:
+    """Return when the server's certificate expires, in seconds since 1970, or None if no TLS connection is made."""
+    host = server_name or address.strip().rpartition(":")[0].strip("[]")
+    try:
+        with connect(address.strip()) as plain, context.wrap_socket(plain, server_hostname=host) as secured:
+            return ssl.cert_time_to_seconds(str((secured.getpeercert() or {}).get("notAfter")))
+    except (OSError, ValueError):
+        return None
+
+
 def ask_for_refusal(
     address: str, context: ssl.SSLContext, connect: Callable[[str], socket.socket] = connect_directly
 ) -> str | None:

@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics
@@ -24,6 +24,7 @@ from flobc.numerics.thread_pool import available_cores
 from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.genesis import Genesis
+from flobc.runtime.connection_monitor import ConnectionMonitor
 from flobc.runtime.watchdog import Watchdog
 
 UPDATE_PARTITIONS = 8
@@ -50,6 +51,7 @@ class EventLoop:
     - ``has_failed``: whether ``run`` ended because of ``fail`` or an exception. It is set before ``on_stop``.
     - ``watchdog``: makes the loop fail if a thread hangs. It watches the loop itself; services add their readers.
     - ``metrics``, ``tracer``: record what the service does.
+    - ``connections``: learns when Kafka throttles the service's topics.
     """
 
     def __init__(self, prepare_worker: Callable[[], None] = lambda: None, workers: int | None = None) -> None:
@@ -58,6 +60,7 @@ class EventLoop:
         self.stopping = threading.Event()
         self.step: Callable[[], None] = lambda: None
         self.metrics = Metrics()
+        self.connections = ConnectionMonitor(self.metrics, {})
         self.tracer: Tracer = NO_TRACES
         self.scheduler.on_job = self._on_job
         self.on_stop: list[Callable[[], None]] = []
@@ -171,6 +174,7 @@ def _open_topic(
     settings: KafkaSettings, name: str, partitions: int, retention_s: float | None, loop: EventLoop
 ) -> Topic | None:
     label = name.rpartition(".")[2]
+    settings = replace(settings, on_throttle=loop.connections.on_throttle)
     opened: list[Topic] = []
 
     def attempt() -> None:

@@ -20,8 +20,9 @@ from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, des
 from flobc.extras import explaining_missing_extras
 from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.report.machine_info import describe_machine
+from flobc.runtime import connection_monitor
 from flobc.runtime.credentials import ACCESS_FIELDS
-from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.event_loop import WATCH_MS, EventLoop
 from flobc.runtime.run_file import record_start, record_stop
 from flobc.runtime.service_logs import logging_output, set_up_logging
 from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, ProgramSettings, ServiceSettings, load_settings
@@ -71,6 +72,7 @@ def run_service(
         loop.metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
         if settings.metrics:
             _serve_metrics(loop, settings)
+        _watch_connections(loop, settings)
         has_ended = threading.Event()
         threading.Thread(target=_limit_drain, args=(program, loop, has_ended), name="flobc-drain", daemon=True).start()
         try:
@@ -107,6 +109,14 @@ def _serve_metrics(loop: EventLoop, settings: ProgramSettings) -> None:
     if isinstance(settings, ServiceSettings):
         loop.metrics.set("flobc_restarts", record_start(settings.data, address))
     logger.info("serving metrics on %s", address)
+
+
+def _watch_connections(loop: EventLoop, settings: ProgramSettings) -> None:
+    files = connection_monitor.list_certificate_files(settings)
+    path = settings.data / connection_monitor.FILE_NAME if isinstance(settings, ServiceSettings) else None
+    loop.connections = connection_monitor.ConnectionMonitor(loop.metrics, files, path)
+    loop.connections.report()  # at once, because with an expired certificate the loop may never run
+    loop.scheduler.call_later(WATCH_MS, lambda: loop.repeat(loop.connections.report))
 
 
 _signalled = threading.Event()

@@ -167,6 +167,15 @@ class StudyFolder:
         with suppress(OSError):  # the study's code may have put anything there
             (self.work / PROGRESS).unlink()
 
+    def renew_kafka_files(self, kafka: KafkaAccess) -> None:
+        """Give a running study the site's present token and certificates for Kafka. **Raises** OSError."""
+        for name, content in _split_access(kafka)[1].items():
+            path = self.input / "files" / name
+            if path.exists() and path.read_bytes() != content:
+                # Outside ``files``, where the supervisor takes each name for a setting.
+                (renewed := self.input / name).write_bytes(content)
+                renewed.replace(path)
+
     def read_plan(self) -> Plan:
         """Return the plan that ``write_input`` has written."""
         return Plan.model_validate_json((self.input / PLAN).read_bytes())

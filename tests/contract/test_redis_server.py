@@ -18,13 +18,14 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import RedisBlocks, RedisModels
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
+from flobc.ops.doctor import check_redis_settings
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.redis import start_redis
 from tests.contract.conftest import CHUNK_SIZE, GENESIS_HEAD, name_model
 from tests.contract.test_block_store import build_chain
 from tests.contract.test_model_store import build_model
 from tests.support.freezing import frozen
-from tests.support.programs import require_redis
+from tests.support.programs import find_program, require_redis, serving
 from tests.support.waiting import PATIENCE_S, finish, wait_until
 
 pytestmark = pytest.mark.integration
@@ -155,6 +156,39 @@ def test_a_server_with_wrong_settings_is_refused_with_the_cure(
     client.call(*command[4:])
     check_server(client)
     wait_until(lambda: client.get_info()["aof_rewrite_in_progress"] == 0)  # before that it does not end when asked to
+
+
+def test_writes_that_belong_together_never_continue_on_another_connection(
+    server: LocalServer, client: RedisClient
+) -> None:
+    """That one could lead to a new master, which lacks the first of them."""
+    with closing(RedisClient(RedisSettings.from_url(server.address, "other"))) as sentinel:
+        with client.on_one_connection():
+            client.call("SET", "state", "1")
+            sentinel.call("CLIENT", "KILL", "TYPE", "normal")
+            for _ in range(2):
+                with pytest.raises(TransientError):
+                    client.call("SET", "head", "1")
+        assert sentinel.call("GET", "head") is None
+    with client.on_one_connection():
+        assert client.call("SET", "head", "1")
+
+
+def test_a_server_without_an_aof_is_durable_by_a_replica(
+    server: LocalServer, client: RedisClient, tmp_path: Path
+) -> None:
+    """As ElastiCache, whose policy evicts only keys that expire."""
+    client.call("CONFIG", "SET", "appendonly", "no")
+    client.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+    port = find_free_port()
+    options = ("--port", port, "--bind", "127.0.0.1", "--dir", tmp_path, "--replicaof", "127.0.0.1", get_port(server))
+    with serving(tmp_path, port, find_program("redis-server", "valkey-server"), *options):
+        wait_until(lambda: client.get_info()["connected_slaves"] == 1)
+        (result,) = check_redis_settings(client)
+        assert (result.level, result.message) == ("ok", "writable, durable by 1 replica, maxmemory-policy volatile-lru")
+    wait_until(lambda: client.get_info()["connected_slaves"] == 0)
+    check_server(client)  # a ledger must be able to start after a failover
+    assert [result.level for result in check_redis_settings(client)] == ["warning"]
 
 
 def test_a_replica_is_named_as_such(client: RedisClient) -> None:

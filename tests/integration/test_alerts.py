@@ -22,6 +22,7 @@ from flobc.errors import FlobcError
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Ready, RoundResult, UpdateHeader, encode_record, sign
 from tests.integration.test_dashboards import RULES, SERVED, publish_garbage
+from tests.support.certificates import build_authority, build_tls
 from tests.support.faults import FaultySystem, faulty_system
 from tests.support.garbage import build_flood, inject
 from tests.support.moody_task import MOODS, in_mood, task
@@ -311,6 +312,19 @@ def start_a_validator_without_kafka(stage: Stage) -> Iterator[None]:
     stage.system.start("validator-3")
     yield
     proxy.heal()
+
+
+@causes("CertificateExpiresSoon")
+def start_a_trainer_with_an_old_certificate(stage: Stage) -> Iterator[None]:
+    tls = build_tls(build_authority(stage.moods.with_name("authority")), "trainer", days=2)
+    stage.system.kill("trainer-0")
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("ca", "certificate", "key"):
+            patch.setenv(f"FLOBC_GRPC_{name.upper()}", str(getattr(tls, name)))
+        stage.system.start("trainer-0")
+    yield
+    stage.system.kill("trainer-0")
+    stage.system.restart()
 
 
 @causes("NodeHindered")

@@ -29,6 +29,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
 from tests.support.boards import BOARDS, load_panels
+from tests.support.certificates import build_authority, build_tls
 from tests.support.chart import CHART
 from tests.support.prometheus import Prometheus, find_program, running_prometheus, write_hastened
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
@@ -62,7 +63,10 @@ RULES = sorted((CHART / "files" / "rules").glob("*.yaml"))
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
     find_program("prometheus")
+    tls = build_tls(build_authority(tmp_path_factory.mktemp("tls") / "authority"), "explorer")
     with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("FLOBC_WEB_CERTIFICATE", str(tls.certificate))  # one panel shows when certificates expire
+        patch.setenv("FLOBC_WEB_KEY", str(tls.key))
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")
         patch.setenv("FLOBC_MIN_INTERVAL_MS", str(INTERVAL_MS))
         with whole_system(tmp_path_factory.mktemp("boards") / "chain", (*OPTIONS, *PRIVATE), explorer=True) as running:
@@ -133,7 +137,7 @@ def misbehave(system: WholeSystem, prometheus: Prometheus) -> None:
 @contextmanager
 def looked_at(system: WholeSystem) -> Iterator[Callable[[], None]]:
     """Somebody watches the chain live and verifies it; yields what turns pages, for quantiles need it again."""
-    with httpx.Client(base_url=f"http://{system.plan.explorer}", timeout=PATIENCE_S) as viewer:
+    with httpx.Client(base_url=f"https://{system.plan.explorer}", timeout=PATIENCE_S, verify=False) as viewer:
 
         def turn_pages() -> None:
             for path in ("/", "/blocks/1", "/static/explorer.css", "/no/such/page"):

@@ -9,7 +9,8 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,15 +19,25 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import MessageSizeTooLargeError
 
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer, is_port_open
-from flobc.adapters.kafka import KafkaSettings, KafkaTopic, check_topic, ensure_topic, get_version
+from flobc.adapters.kafka import (
+    KafkaSettings,
+    KafkaTopic,
+    check_topic,
+    ensure_topic,
+    get_version,
+    list_risks,
+    read_newest,
+)
+from flobc.adapters.prometheus import Metrics
 from flobc.errors import TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ports.topics import Entry
 from tests.support.freezing import frozen
+from tests.support.managed_servers import limit_client
 from tests.support.programs import require_kafka
 from tests.support.topics import PATIENCE_S, append_all, append_one, keep_trying, read_entries
-from tests.support.waiting import NEVER_S, finish
+from tests.support.waiting import NEVER_S, finish, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -302,9 +313,12 @@ def test_many_services_may_make_a_topic_at_once(kafka_address: str, name: str) -
         ),
         ({"retention.ms": "1000"}, r"retention.ms=1000, expected -1; .*--add-config retention.ms=-1"),
         ({"retention.bytes": "5000000"}, r"retention.bytes=5000000, expected -1;"),
-        ({"max.message.bytes": "1000"}, r"max.message.bytes=1000, expected at least 1048588;"),
-        ({"compression.type": "producer"}, r"compression.type=producer, expected uncompressed;"),
-        ({"compression.type": "uncompressed"}, r"message.timestamp.type=CreateTime, expected LogAppendTime;"),
+        ({"max.message.bytes": "1000"}, r"max.message.bytes=1000, expected at least 1048576;"),
+        ({"compression.type": "zstd"}, r"compression.type=zstd, expected uncompressed or producer;"),
+        (
+            {"retention.ms": "1000", "retention.bytes": "5000000"},
+            r"ms=1000, expected -1, and retention.bytes=5000000, .*--add-config retention.ms=-1,retention.bytes=-1$",
+        ),
     ],
 )
 def test_invalid_topic_settings_are_refused(
@@ -345,6 +359,74 @@ def test_invalid_record_that_was_packed_reaches_no_reader(kafka_address: str, na
     with opened(settings, name) as topic:
         append_one(topic, b"next")
         assert [entry.value for entry in read_entries(topic, 2)] == [bytes(1_000), b"next"]
+
+
+def make_with_defaults(address: str, name: str, partitions: int = 1) -> None:
+    """Create a topic as a platform team does, with only the retention changed."""
+    with closing(KafkaAdminClient(bootstrap_servers=address)) as admin:
+        options = {"num_partitions": partitions, "replication_factor": 1, "configs": {"retention.ms": "-1"}}
+        admin.create_topics({name: options}, wait_for_metadata=True)
+
+
+def test_invalid_record_that_the_broker_leaves_packed_is_read_as_empty(kafka_address: str, name: str) -> None:
+    """WIRE-15. A managed broker may store batches as their writers have compressed them."""
+    settings = KafkaSettings(kafka_address)
+    make_with_defaults(kafka_address, name)
+    ensure_topic(settings, name, 1, None)
+    packing = KafkaProducer(bootstrap_servers=kafka_address, compression_type="gzip", max_request_size=1 << 24)
+    with closing(packing):
+        packing.send(name, bytes(1 << 23)).get(PATIENCE_S)
+    with opened(settings, name) as topic:
+        append_one(topic, b"next")
+        assert [(entry.offset, entry.value[:9]) for entry in read_entries(topic, 2)] == [(0, b""), (1, b"next")]
+
+
+def test_a_topic_of_the_platform_team_is_used_and_its_risks_are_named(kafka_address: str, name: str) -> None:
+    settings = KafkaSettings(kafka_address)
+    make_with_defaults(kafka_address, name, 2)
+    ensure_topic(settings, name, 8, 600, is_exact=False)
+    (risk,) = list_risks(settings, name, 600)
+    assert risk.startswith("has message.timestamp.type=CreateTime, so ")
+
+
+def test_a_reader_follows_added_partitions(kafka_address: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.adapters.kafka.topic._PAUSE_S", 0)
+    settings = KafkaSettings(kafka_address)
+    ensure_topic(settings, name, 1, 600)
+    with opened(settings, name) as reader, closing(KafkaAdminClient(bootstrap_servers=kafka_address)) as admin:
+        append_one(reader, b"before")
+        assert [entry.value for entry in read_entries(reader, 1)] == [b"before"]
+        admin.create_partitions({name: 2})
+        with closing(KafkaProducer(bootstrap_servers=kafka_address)) as writer:
+            writer.send(name, b"after", partition=1).get(PATIENCE_S)
+        assert [(entry.partition, entry.value) for entry in read_entries(reader, 1)] == [(1, b"after")]
+
+
+def test_a_node_with_another_prefix_is_told_the_right_one(kafka_address: str, name: str) -> None:
+    settings = KafkaSettings(kafka_address, topic_prefix="team-a.")
+    ensure_topic(settings, name, 1, None)
+    with opened(settings, name) as topic:
+        append_one(topic, b"first")
+        append_one(topic, b"second")
+        topic.forget({0: 1})
+    assert [value for _, value in read_newest(settings, name, 5)] == [b"second"]
+    for other in (KafkaSettings(kafka_address), KafkaSettings(kafka_address, topic_prefix="team-b.")):
+        for use in (partial(ensure_topic, other, name, 1, None), partial(KafkaTopic, other, name)):
+            with pytest.raises(UsageError, match=r"would be alone; set FLOBC_KAFKA_TOPIC_PREFIX='team-a\.'"):
+                use()
+    make_with_defaults(kafka_address, name)
+    assert list_risks(settings, name, None)[0].startswith(f"also exists as {name},")
+
+
+def test_a_quota_is_counted_and_reported(kafka_address: str, name: str) -> None:
+    pauses_s: list[float] = []
+    settings = KafkaSettings(kafka_address, client_id=name, on_throttle=pauses_s.append)
+    ensure_topic(settings, name, 1, None)
+    limit_client(kafka_address, name, producer_byte_rate=50_000)
+    metrics = Metrics()
+    with KafkaTopic(settings, name, metrics, "log") as topic:
+        wait_until(lambda: append_one(topic, bytes(200_000)) or pauses_s)
+    assert metrics._registry.get_sample_value("flobc_kafka_throttled_seconds_total", {"topic": "log"}) == sum(pauses_s)
 
 
 def test_invalid_number_of_partitions_is_refused(kafka_address: str, name: str) -> None:

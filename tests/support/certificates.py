@@ -11,16 +11,16 @@ from flobc.adapters.grpc import TlsSettings
 def build_authority(folder: Path) -> Path:
     """A new authority in a new folder; returns its certificate."""
     folder.mkdir()
-    _openssl(folder, "req", "-x509", *_NEW_KEY, "-keyout", "ca.key", "-out", "ca.pem", "-days", "2", "-subj", "/CN=ca")
+    _openssl(folder, "req", "-x509", *_NEW_KEY, "-keyout", "ca.key", "-out", "ca.pem", "-days", "90", "-subj", "/CN=ca")
     return folder / "ca.pem"
 
 
-def build_tls(ca: Path, name: str, hosts: str = "DNS:localhost,IP:127.0.0.1") -> TlsSettings:
+def build_tls(ca: Path, name: str, hosts: str = "DNS:localhost,IP:127.0.0.1", days: int = 90) -> TlsSettings:
     """A key and a certificate of the authority for these hosts."""
     folder = ca.parent
     (folder / "names").write_text(f"subjectAltName={hosts}\n")
     _openssl(folder, "req", *_NEW_KEY, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", f"/CN={name}")
-    signing = ("-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-extfile", "names", "-days", "2")
+    signing = ("-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-extfile", "names", "-days", str(days))
     _openssl(folder, "x509", "-req", "-in", f"{name}.csr", *signing, "-out", f"{name}.pem")
     return TlsSettings(ca, folder / f"{name}.pem", folder / f"{name}.key")
 

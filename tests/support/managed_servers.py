@@ -24,11 +24,14 @@ import redis
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from kafka.admin import KafkaAdminClient
+from kafka.protocol.admin.client_quotas import AlterClientQuotasRequest
+from kafka.protocol.parser import KafkaProtocol
 
 from flobc.adapters.detached_processes import DetachedProcess, is_port_open
 from flobc.adapters.grpc import TlsSettings
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import fetch_jars
+from flobc.ports.tls_diagnosis import connect_directly
 from tests.support.certificates import build_tls
 from tests.support.programs import find_program, require_kafka
 
@@ -268,3 +271,20 @@ def _start(stack: ExitStack, folder: Path, command: list[str]) -> DetachedProces
     process.start(command)
     stack.callback(process.kill)
     return process
+
+
+def limit_client(address: str, client_id: str, **rates: float) -> None:
+    """Give a client quotas at a broker without logins, such as ``consumer_byte_rate``."""
+    entity = [AlterClientQuotasRequest.EntryData.EntityData(entity_type="client-id", entity_name=client_id)]
+    changes = [
+        AlterClientQuotasRequest.EntryData.OpData(key=key, value=rate, remove=False) for key, rate in rates.items()
+    ]
+    entries = [AlterClientQuotasRequest.EntryData(entity=entity, ops=changes)]
+    protocol = KafkaProtocol()  # the library's admin client has no method for quotas
+    protocol.send_request(AlterClientQuotasRequest(version=0, entries=entries, validate_only=False))
+    with connect_directly(address) as connection:
+        connection.settimeout(_START_S)
+        connection.sendall(protocol.send_bytes())
+        while not (answers := protocol.receive_bytes(data := connection.recv(4096))):
+            assert data, "the broker has closed the connection"
+    assert answers[0][1].entries[0].error_code == 0, answers

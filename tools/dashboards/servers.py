@@ -83,6 +83,12 @@ WRITING = Row(
         unit=PER_SECOND,
         limit=Limit("PublishErrors", 0.001),
     ),
+    Panel(
+        "Throttled by a quota",
+        "Normally 0. The share of time for which a broker pauses a service's reads or writes.",
+        Query(rate("flobc_kafka_throttled_seconds_total"), "{{topic}} {{job}} {{instance}}"),
+        unit="percentunit",
+    ),
 )
 LEDGERS = Row(
     "Ledgers and Redis",

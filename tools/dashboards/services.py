@@ -48,6 +48,15 @@ THERE = Row(
         Query(pick("flobc_restarts"), "{{job}} {{instance}}"),
         limit=Limit("ServiceRestarting", 3),
     ),
+    Panel(
+        "Days until certificates expire",
+        "Empty without TLS. It rises when a certificate is renewed.",
+        Query(
+            f"min by ({CHAIN}, job, setting) ({pick('flobc_certificate_expiry_timestamp_seconds')} - time()) / 86400",
+            "{{job}} {{setting}}",
+        ),
+        limit=Limit("CertificateExpiresSoon", 14, below=True),
+    ),
 )
 CALLS = Row(
     "Calls",

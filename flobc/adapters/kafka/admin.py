@@ -26,6 +26,7 @@ from flobc.adapters.kafka.topic_settings import (
 )
 from flobc.errors import TransientError, UsageError
 from flobc.ports.stores import Usage
+from flobc.text.formatting import show_count
 
 _MISSING_TOPIC_DELAY_S = 1.0
 _SOCKET_BUFFERS = ("socket.send.buffer.bytes", "socket.receive.buffer.bytes")
@@ -48,8 +49,8 @@ def ensure_topic(
 ) -> None:
     """Create a topic. If it exists already, check its settings. Like all names here, ``name`` lacks the prefix.
 
-    Kafka must keep records for at least ``retention_s``, or for ever if it is None. Without ``is_exact``, another number
-    of partitions is accepted too.
+    Kafka must keep records for at least ``retention_s``, or for ever if it is None. Without ``is_exact``, another
+    number of partitions is accepted too.
 
     **Raises** UsageError that names all needed settings that are wrong or that Kafka refuses, or if the topic exists
     only under another prefix. **Raises** TransientError if Kafka does not answer.
@@ -84,9 +85,9 @@ def _create(
         )
     if refusal := offer.answer.refusal or try_out(offer.request, is_trial=False).refusal:
         raise UsageError(
-            f"Kafka at {settings.address} refuses to create the topic {topic} with partitions={offer.request.partitions}"
-            f" ({refusal}); correct FLOBC_KAFKA_TOPIC_PREFIX if the name is the cause, or ask its operator to create "
-            "the topic."
+            f"Kafka at {settings.address} refuses to create the topic {topic} with "
+            f"{show_count(offer.request.partitions, 'partition')} ({refusal}); correct FLOBC_KAFKA_TOPIC_PREFIX if the "
+            "name is the cause, or ask its operator to create the topic."
         )
     if offer.refused:
         logger.info("The topic %s has Kafka's defaults instead of %s.", topic, _describe_refused(offer, offer.refused))
@@ -243,8 +244,8 @@ def refuse_other_prefix(settings: KafkaSettings, name: str, topics: Iterable[str
     """
     for other in _list_other_prefixes(settings, name, topics):
         raise UsageError(
-            f"Kafka at {settings.address} has the topic {other}{name}, but not {settings.get_topic(name)}, so this node "
-            f"would be alone; set FLOBC_KAFKA_TOPIC_PREFIX={other!r} like the other nodes."
+            f"Kafka at {settings.address} has the topic {other}{name}, but not {settings.get_topic(name)}, so this "
+            f"node would be alone; set FLOBC_KAFKA_TOPIC_PREFIX={other!r} like the other nodes."
         )
 
 

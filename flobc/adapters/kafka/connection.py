@@ -61,7 +61,7 @@ class KafkaSettings:
     - ``proxy``: the HTTP proxy through which all connections go, if any.
     - ``token_source``, ``sasl_extensions``: for OAUTHBEARER, an endpoint or a file, and names with values.
     - ``topic_prefix``: what precedes the name of every topic.
-    - ``on_throttle``: called in a thread of the library with the seconds for which a broker's quota pauses a connection.
+    - ``on_throttle``: called in the library's thread with the seconds for which a quota pauses a connection.
     """
 
     address: str

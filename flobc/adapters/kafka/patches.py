@@ -10,8 +10,8 @@
   without a limit, or fail permanently if it lacks the codec. Our writers never compress.
 - **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
 
-The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to stop the
-threads of a failed client.
+The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to stop
+the threads of a failed client.
 
 Only this module uses private parts of the library. If another version lacks such a part, the fix that needs it is
 skipped with a warning.

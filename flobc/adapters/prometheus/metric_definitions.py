@@ -51,6 +51,11 @@ SERVICE = (
     Metric(
         "flobc_nodes_hindered", "Nodes of this service that do not take part in the chain; the service's log says why."
     ),
+    Metric(
+        "flobc_certificate_expiry_timestamp_seconds",
+        "Time at which the certificate, or the newest CA, in the file of this setting expires.",
+        ("setting",),
+    ),
     Metric("flobc_restarts", "How often in a row this service has ended without being asked to."),
     Metric(PHASE_METRIC, "Time at which a load test last announced its present phase.", ("ratio", "phase")),
     Metric("flobc_busy_seconds_total", "Seconds in which at least one job ran. Otherwise the service waits."),

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ssl
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +69,19 @@ _OUT_OF_MEMORY = "command not allowed when used memory"
 """The server's error contains this text if a write exceeds maxmemory, also in transactions and scripts."""
 
 
+class _Sequence:
+    """A client with one connection, which it does not replace while ``has_begun`` is set."""
+
+    def __init__(self, open_client: Callable[..., Any]) -> None:
+        self.has_begun = False
+        self.redis = open_client(redis_connect_func=self._log_in)
+
+    def _log_in(self, connection: Any) -> None:
+        if self.has_begun:
+            raise redis.ConnectionError("the connection ended between two writes that belong together")
+        connection.on_connect()
+
+
 class RedisClient:
     """A pool of connections, opened at first use. Thread-safe.
 
@@ -87,9 +102,42 @@ class RedisClient:
             sentinel_options = {"password": settings.sentinel_password, **transport}
             sentinel: Any = redis.Sentinel(settings.sentinels, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
             self._sentinels = list(sentinel.sentinels)
-            self._redis: Any = sentinel.master_for(settings.master, **options)
+            self._open_client: Callable[..., Any] = partial(sentinel.master_for, settings.master, **options)
         else:
-            self._redis = redis.Redis(settings.host, settings.port, **options)
+            self._open_client = partial(redis.Redis, settings.host, settings.port, **options)
+        self._pool = self._open_client()
+        self._idle: list[_Sequence] = []
+        self._thread = threading.local()
+
+    @property
+    def _sequence(self) -> _Sequence | None:
+        return getattr(self._thread, "sequence", None)
+
+    @property
+    def _redis(self) -> Any:
+        return self._pool if self._sequence is None else self._sequence.redis
+
+    @contextmanager
+    def on_one_connection(self) -> Iterator[None]:
+        """Context manager: send this thread's commands over one connection. If it ends, all further ones fail.
+
+        A failover loses the old master's newest writes, although it has acknowledged them. A replica applies writes in
+        order. So of the writes over one connection, the new master has the first ones, and never a later one alone.
+        """
+        if self._sequence is not None:
+            yield
+            return
+        try:
+            sequence = self._idle.pop()
+        except IndexError:
+            sequence = _Sequence(self._open_client)
+        self._thread.sequence = sequence
+        try:
+            yield
+        finally:
+            self._thread.sequence = None
+            sequence.has_begun = False
+            self._idle.append(sequence)
 
     def key(self, *parts: object) -> str:
         """Return a key with the chain's prefix."""
@@ -112,11 +160,11 @@ class RedisClient:
 
     def prepare(self, script: str) -> Callable[[Sequence[str], Sequence[Any]], Any]:
         """Return a function that runs a Lua script atomically, given keys and arguments."""
-        prepared = self._redis.register_script(script)
+        prepared = self._pool.register_script(script)
 
         def run(keys: Sequence[str], arguments: Sequence[Any]) -> Any:
             with self._answering("EVALSHA"):
-                return prepared(keys=list(keys), args=list(arguments))
+                return prepared(keys=list(keys), args=list(arguments), client=self._redis)
 
         return run
 
@@ -139,7 +187,7 @@ class RedisClient:
 
     def close(self) -> None:
         """Close all connections."""
-        for client in (self._redis, *self._sentinels):
+        for client in (self._pool, *(sequence.redis for sequence in self._idle), *self._sentinels):
             client.close()
 
     @contextmanager
@@ -152,6 +200,9 @@ class RedisClient:
         except FlobcError:
             self._meter.add("flobc_redis_errors_total")
             raise
+        finally:
+            if self._sequence is not None:
+                self._sequence.has_begun = True
         self._meter.observe("flobc_redis_command_seconds", time.monotonic() - start_s, command=command.lower())
 
     @contextmanager

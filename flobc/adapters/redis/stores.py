@@ -14,7 +14,8 @@ Keys of blocks, after the chain's prefix::
 from __future__ import annotations
 
 import dataclasses
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -394,7 +395,7 @@ class RedisCheckpoints:
 
 @dataclass(frozen=True)
 class LedgerStores:
-    """All stores of a ledger in Redis."""
+    """All stores of a ledger in Redis. Writes that depend on each other belong in one ``with in_order()``."""
 
     blocks: PrunedBlocks
     states: StateStore
@@ -402,6 +403,7 @@ class LedgerStores:
     checkpoints: CheckpointStore
     steps: StepStore
     index: ModelIndex
+    in_order: Callable[[], AbstractContextManager[None]] = nullcontext
 
 
 def build_stores(client: RedisClient, genesis: Genesis) -> LedgerStores:
@@ -413,6 +415,7 @@ def build_stores(client: RedisClient, genesis: Genesis) -> LedgerStores:
         RedisCheckpoints(client),
         RedisSteps(client),
         RedisModelIndex(client),
+        client.on_one_connection,
     )
 
 

@@ -284,6 +284,8 @@ def _build_environment(
 ) -> dict[str, str]:
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
+    if (root / "kafka").is_dir():  # the system's own broker, whose files are read by their names without a prefix
+        environment["KAFKA_TOPIC_PREFIX"] = ""
     # The user who starts a system runs its task and its rules. The variable adds those of later plans.
     rules = [rule.source for rule in list_plugin_rules(settings.params)]
     environment["ALLOW_RULES"] = ",".join([*rules, os.environ.get(ALLOW_VARIABLE, "")]).strip(",")

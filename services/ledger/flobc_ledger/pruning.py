@@ -29,7 +29,8 @@ MIN_AGE_S = 60.0
 """A ledger deletes no block or record that is younger.
 
 Validators save a checkpoint every ten seconds. If all of them restart at once, the log must still contain the records
-after these checkpoints.
+after these checkpoints. A master of Redis that a failover has replaced accepts writes for about ten seconds, so this age
+also keeps the records from which a ledger writes them again.
 """
 
 logger = logging.getLogger(__name__)
@@ -107,7 +108,7 @@ class Pruner:
 
     def take(self, checkpoint: Checkpoint) -> None:
         """Store a checkpoint, and delete what is older than ``keep_blocks``. **Raises** FlobcError."""
-        with self._lock:
+        with self._lock, self._stores.in_order():
             self._stores.checkpoints.put(checkpoint)
             self._stored_s[checkpoint.height] = time.monotonic()
             heights = self._stores.checkpoints.list_heights()

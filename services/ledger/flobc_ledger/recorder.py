@@ -61,6 +61,7 @@ class Recorder:
 
     A ledger that reads the log from the beginning may be behind the store. It deletes no models until it has caught up.
     ``on_behind`` is called if the store has lost recorded blocks. The caller must then add them again.
+    The height alone shows such a loss, because the head moves last, over the same connection as all that it needs.
 
     If the store is full, the recorder deletes older models and steps to make room for new blocks. When only the newest
     model is left, it calls ``make_room``, which may delete old blocks and returns whether it did. If it did not, blocks
@@ -158,7 +159,8 @@ class Recorder:
 
     def _write_timed(self, batch: tuple[_Waiting, ...], untidy: Header | None, recorded: int) -> Written:
         start_s = time.monotonic()
-        outcome = self._write(batch, untidy, recorded)
+        with self._stores.in_order():
+            outcome = self._write(batch, untidy, recorded)
         if outcome.complete:
             self._loop.metrics.observe("flobc_job_seconds", time.monotonic() - start_s, work="record")
         return outcome

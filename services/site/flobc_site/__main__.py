@@ -36,7 +36,7 @@ def main() -> None:
     given = build_parser().parse_args()
     directory = SiteDirectory(given.dir)
     federation = load_document(FederationFile, given.federation)
-    secrets = (os.environ.get(name) for name in ("FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_KEY"))
+    secrets = (os.environ.get(f"FLOBC_KAFKA_{name}") for name in ("PASSWORD_FILE", "TOKEN_FILE", "KEY"))
     runner = LocalRunner(directory, build_proxy(directory, federation), map(Path, filter(None, secrets)))
     if directory.load_policy().sandbox == "none":
         _warn(

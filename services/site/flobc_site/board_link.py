@@ -31,7 +31,7 @@ _RESEND_S = 30.0
 
 
 def get_board_name(federation_id: bytes) -> str:
-    """Return the name of a federation's topic."""
+    """Return the name of a federation's topic, without the prefix."""
     return f"flobc.{federation_id.hex()[:16]}.board"
 
 
@@ -43,7 +43,7 @@ def find_kafka_access(federation: FederationFile, name: str, root: Path) -> Kafk
     version = federation.newest
     security, address = split_kafka(version.kafka)
     values: dict[str, object] = {"kafka": address, "kafka_security": security}
-    if security.startswith("sasl"):
+    if security.startswith("sasl") and not os.environ.get("FLOBC_KAFKA_TOKEN_FILE"):
         values["kafka_user"] = name
     if version.kafka_ca:
         values["kafka_ca"] = path = root / "kafka-ca.pem"

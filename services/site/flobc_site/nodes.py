@@ -121,6 +121,8 @@ class StudyNodes:
             run = self._find_run(item, now_s)
             busy = {self._runs[other].consent.slot for other in started if other in self._runs}
             try:
+                if name in started:
+                    self._renew_credentials(name, run)
                 if item.end is None:
                     after = self._watch(state, item, run, policy, board, now_s, is_started=name in started)
                 elif item in serving or (item.finished_s and board is None):
@@ -139,6 +141,12 @@ class StudyNodes:
                     self._start(state, item, run, policy, now_s)
             except (FlobcError, OSError) as error:
                 self.problems.append(f"The study {name} does not run: {error}")
+
+    def _renew_credentials(self, name: str, run: _Run) -> None:
+        try:
+            run.folder.renew_kafka_files(self._kafka)
+        except OSError as error:  # this must not keep the site from stopping the study
+            self.problems.append(f"The study {name} keeps its old credentials for Kafka: {error}")
 
     def stop_all(self) -> bool:
         """Ask all studies to stop, and return whether they have."""

@@ -2,8 +2,8 @@
 
 Theory of operation:
 - *In*: CONNECT requests. Each study or job has its own login, which ends when it stops.
-- *Out*: tunnels to the hosts in the policy, and for a study also to Kafka's brokers and its validators. TLS passes
-  through unchanged. Any other request becomes a problem of the site.
+- *Out*: tunnels to the hosts in the policy, and for a study also to its validators, to Kafka's brokers and to their
+  token endpoint. TLS passes through unchanged. Any other request becomes a problem of the site.
 - *Why it is safe*: a sandbox or a pod has no other route, not even to DNS. The proxy compares a name before it resolves
   it, so a refused name never leaves the site.
 """
@@ -26,7 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 
-from flobc.adapters.kafka import KafkaSettings, list_brokers
+from flobc.adapters.kafka import KafkaSettings, TokenEndpoint, list_brokers
 from flobc.errors import FlobcError, UsageError
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.sites import Assignment
@@ -153,7 +153,7 @@ class SiteProxy:
         """Return a connection, or None if the client may not have it."""
         kafka = self._get_kafka()
         is_study = not client.assignment.is_job
-        brokers = {*map(_normalize, kafka.address.split(",")), *self._brokers} if is_study else ()
+        brokers = {*map(_normalize, _list_addresses(kafka)), *self._brokers} if is_study else ()
         if address in client.validators or address in brokers:
             return _connect_through(kafka.proxy, address)
         if is_allowed(address, self._load_hosts()):
@@ -200,6 +200,11 @@ def build_proxy(directory: SiteDirectory, federation: FederationFile) -> SitePro
         return find_kafka_access(federation, name, directory.root).build_kafka(f"site-{name}")
 
     return SiteProxy(directory, get_kafka)
+
+
+def _list_addresses(kafka: KafkaSettings) -> list[str]:
+    source = kafka.token_source
+    return [*kafka.address.split(","), *([source.address] if isinstance(source, TokenEndpoint) else [])]
 
 
 def _describe(assignment: Assignment) -> str:

@@ -32,6 +32,7 @@ from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.versions import is_readable
+from flobc.runtime.connection_monitor import ConnectionMonitor, list_certificate_files
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import EXIT_USAGE, get_exit_code
 from flobc.runtime.service_logs import set_up_logging
@@ -127,6 +128,7 @@ class SiteService:
         self._policy_problem: str | None = None
         self._state = directory.load_state(self._keys.identity.public_key, federation)
         self._nodes = StudyNodes(directory, self._keys, kafka, self._runner, self._store)
+        self._connections = ConnectionMonitor(meter, list_certificate_files(kafka))
         self._jobs = StudyJobs(directory, self._runner)
         self._outcomes = OutcomeFiles(directory.public / OUTCOMES, self._keys.identity)
         self._publisher = Publisher(AuditLog(directory.public / AUDIT_LOG), self._link)
@@ -486,6 +488,7 @@ class SiteService:
         elif self._presence.problem is not None:
             yield f"The site cannot exchange heartbeats, so it appears offline: {self._presence.problem}"
         yield from self._runner.list_refusals()
+        yield from self._connections.list_warnings()
         if problem := find_unknown_consent(self._state, board):
             yield f"The site consents to nothing, because {problem}."
         elif has_forgotten(self._state, board):

@@ -41,6 +41,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_processes
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS
+from flobc.runtime import connection_monitor
 from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
@@ -206,6 +207,10 @@ class Supervisor:
         if self._has_result:
             return ()
         problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
+        # The site itself reports its certificates.
+        warnings = [read_health_issues(self._work / role, connection_monitor.FILE_NAME) for role in self._roles]
+        if any(connection_monitor.describe_throttling() in lines for lines in warnings):
+            problems.append(connection_monitor.describe_throttling("the study's nodes"))
         if self._is_stalled():
             problems.append(f"There has been no new block for more than {self._quiet_s:.0f} s.")
             messages = {role: self._read_last_message(role) for role in self._roles}

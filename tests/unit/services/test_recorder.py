@@ -73,7 +73,8 @@ class Simulation:
 
     @property
     def stores(self) -> LedgerStores:
-        return LedgerStores(*(Watched(self, store) for store in vars(self.unwatched).values()))
+        stores = (self.blocks, self.states, self.models, self.checkpoints, self.steps, self.index)
+        return LedgerStores(*(Watched(self, store) for store in stores))
 
     @property
     def unwatched(self) -> LedgerStores:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.kafka import TokenEndpoint
 from flobc.errors import PACKAGES, UsageError
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import EXIT_USAGE, describe_settings, run_service
@@ -23,6 +24,8 @@ GOOD = {
     "VALIDATORS": "validator:7000",
 }
 SASL = {"KAFKA_SECURITY": "SASL_SSL", "KAFKA_USER": "ledger-0", "KAFKA_PASSWORD": SECRET}
+OAUTH = {"KAFKA_SECURITY": "sasl_ssl", "KAFKA_SASL_MECHANISM": "oauthbearer"}
+GRANT = {**SASL, **OAUTH, "KAFKA_TOKEN_URL": "https://login.example.org/token"}
 FILES = ("ca", "certificate", "key", "empty")
 
 
@@ -58,6 +61,17 @@ def test_sasl_has_a_mechanism_of_its_own_accord(monkeypatch: pytest.MonkeyPatch)
     assert (kafka.sasl_username, kafka.sasl_password, kafka.tls_ca_file) == ("ledger-0", SECRET, Path("ca"))
     kafka = load(monkeypatch, **SASL, KAFKA_SASL_MECHANISM="scram-sha-256").build_kafka("ledger")
     assert kafka.sasl_mechanism == "SCRAM-SHA-256"
+
+
+def test_oauth_takes_the_user_as_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    extensions = "logicalCluster=lkc-1, identityPoolId=pool-2"
+    kafka = load(monkeypatch, **GRANT, KAFKA_TOKEN_SCOPE="kafka", KAFKA_SASL_EXTENSIONS=extensions).build_kafka(
+        "ledger"
+    )
+    assert kafka.token_source == TokenEndpoint(GRANT["KAFKA_TOKEN_URL"], "ledger-0", SECRET, "kafka")
+    provider = kafka.build_options()["sasl_oauth_token_provider"]
+    assert provider.extensions() == {"logicalCluster": "lkc-1", "identityPoolId": "pool-2"}
+    assert SECRET not in repr(kafka)
 
 
 def test_a_certificate_for_kafka(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,6 +114,17 @@ WRONG: list[tuple[dict[str, str], str]] = [
     ({**SASL, "KAFKA_PASSWORD": "", "KAFKA_PASSWORD_FILE": "absent"}, "absent"),
     ({**SASL, "KAFKA_PASSWORD": "", "KAFKA_PASSWORD_FILE": "empty"}, "empty"),
     ({**SASL, "KAFKA_SASL_MECHANISM": "MD5"}, "FLOBC_KAFKA_SASL_MECHANISM"),
+    ({"KAFKA_TOPIC_PREFIX": "team a/"}, "FLOBC_KAFKA_TOPIC_PREFIX"),
+    ({"KAFKA_TOKEN_FILE": "password"}, "FLOBC_KAFKA_TOKEN_FILE"),
+    ({**SASL, "KAFKA_TOKEN_SCOPE": "kafka"}, "FLOBC_KAFKA_SASL_MECHANISM=OAUTHBEARER"),
+    (OAUTH, "FLOBC_KAFKA_TOKEN_URL or FLOBC_KAFKA_TOKEN_FILE"),
+    ({**GRANT, "KAFKA_TOKEN_FILE": "password"}, "remove one of the two"),
+    ({**GRANT, "KAFKA_USER": ""}, "FLOBC_KAFKA_USER"),
+    ({**GRANT, "KAFKA_TOKEN_URL": f"https://client:{SECRET}@login.example.org"}, "FLOBC_KAFKA_TOKEN_URL"),
+    ({**GRANT, "KAFKA_TOKEN_URL": "login.example.org/token"}, "FLOBC_KAFKA_TOKEN_URL"),
+    ({**GRANT, "KAFKA_TOKEN_URL": "https://login.example.org:port"}, "FLOBC_KAFKA_TOKEN_URL"),
+    ({**GRANT, "KAFKA_SASL_EXTENSIONS": "logicalCluster"}, "FLOBC_KAFKA_SASL_EXTENSIONS"),
+    ({**GRANT, "KAFKA_SASL_EXTENSIONS": "auth=x"}, "FLOBC_KAFKA_SASL_EXTENSIONS"),
     ({"REDIS": "redis:6379", "REDIS_CA": "ca"}, "FLOBC_REDIS_CA"),
     ({"REDIS_USER": "ledger"}, "FLOBC_REDIS_PASSWORD_FILE"),
     ({"REDIS": f"rediss://a:{SECRET}@redis", "REDIS_USER": "b", "REDIS_PASSWORD": SECRET}, "FLOBC_REDIS_USER"),

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.kafka import KafkaSettings, TokenEndpoint
 from flobc.errors import UsageError
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.sites import EXIT_NO_PROXY, EXIT_NOT_ISOLATED, Assignment
@@ -61,6 +61,12 @@ def list_reached(site, proxy):
 def test_a_study_reaches_what_its_nodes_need_and_a_job_only_listed_hosts(site):
     assert list_reached(site, site.study) == ["bootstrap", "broker", "validator", "listed"]
     assert list_reached(site, site.job) == ["listed"]
+
+
+def test_only_a_study_reaches_the_token_endpoint(site):
+    site.kafka = replace(site.kafka, token_source=TokenEndpoint(f"https://{site.at['other']}/token", "site", "secret"))
+    assert reaches(site.study, site.at["other"])
+    assert not reaches(site.job, site.at["other"])
 
 
 @pytest.mark.parametrize("login", [None, "study:wrong"])

@@ -36,6 +36,14 @@ groups:
           summary: "{{ $labels.job }} {{ $labels.instance }} has started {{ $value }} times in half an hour."
           description: "It ends again and again for a reason that a restart does not mend."
           runbook: flobc docs ServiceRestarting
+      - alert: CertificateExpiresSoon
+        expr: (flobc_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate in {{ $labels.setting }} of {{ $labels.job }} {{ $labels.instance }} has {{ printf \"%.0f\" $value }} days left."
+          description: "After that, the service's new connections fail."
+          runbook: flobc docs CertificateExpiresSoon
       - alert: GrpcErrors
         expr: flobc:grpc_errors:ratio5m > 0.05
         for: 10m

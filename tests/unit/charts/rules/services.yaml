@@ -150,3 +150,26 @@ tests:
       - eval_time: 20m
         alertname: GrpcErrors
         exp_alerts: []
+  - name: "CertificateExpiresSoon: three days left"
+    interval: 1m
+    input_series:
+      - series: 'flobc_certificate_expiry_timestamp_seconds{namespace="n", release="r", job="ledger", instance="a", setting="FLOBC_KAFKA_CA"}'
+        values: '259800x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CertificateExpiresSoon
+        exp_alerts:
+          - exp_labels: {severity: "warning", namespace: "n", release: "r", job: "ledger", instance: "a", setting: "FLOBC_KAFKA_CA"}
+            exp_annotations:
+              summary: "The certificate in FLOBC_KAFKA_CA of ledger a has 3 days left."
+              description: "After that, the service's new connections fail."
+              runbook: flobc docs CertificateExpiresSoon
+  - name: "CertificateExpiresSoon: renewed"
+    interval: 1m
+    input_series:
+      - series: 'flobc_certificate_expiry_timestamp_seconds{namespace="n", release="r", job="ledger", instance="a", setting="FLOBC_KAFKA_CA"}'
+        values: '259800x8 7776000x50'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: CertificateExpiresSoon
+        exp_alerts: []

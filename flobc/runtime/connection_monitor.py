@@ -1,0 +1,108 @@
+"""Watches a service's connections for what will stop or slow it: a certificate that expires, and Kafka's quotas."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from cryptography import x509
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.ports.telemetry import Meter
+
+FILE_NAME = "connection-warnings"
+"""Name of a file in a service's data directory. It lists the warnings for ``flobc doctor``, one a line."""
+RENEW_DAYS = 14
+"""The limit of the alert CertificateExpiresSoon. By default, cert-manager has tried to renew for 16 days by then."""
+THROTTLED_S = 600
+"""How long a pause is reported. Rounds, and so bursts of records, can be minutes apart."""
+_DAY_S = 86_400
+
+logger = logging.getLogger(__name__)
+
+
+def list_certificate_files(settings: object) -> dict[str, Path]:
+    """Return the certificates and CAs that these settings name, by their variables."""
+    return {
+        f"FLOBC_{name.upper()}": path
+        for name, path in vars(settings).items()
+        if name.endswith(("_ca", "_certificate")) and path is not None
+    }
+
+
+def read_expiries(files: Mapping[str, Path]) -> dict[str, float]:
+    """Return when each file expires, in seconds since 1970. Connections report the files that cannot be read.
+
+    A certificate expires with the first link of its chain. A file of CAs lasts as long as its newest one, because it
+    keeps the old CA during a rotation.
+    """
+    expiries = {}
+    for name, path in files.items():
+        with suppress(OSError, ValueError):
+            ends = [each.not_valid_after_utc for each in x509.load_pem_x509_certificates(path.read_bytes())]
+            expiries[name] = (max(ends) if name.endswith("_CA") else min(ends)).timestamp()
+    return expiries
+
+
+def is_expiring(expiry_s: float, now_s: float) -> bool:
+    """Return whether a certificate must be renewed now."""
+    return expiry_s - now_s < RENEW_DAYS * _DAY_S
+
+
+def describe_expiry(expiry_s: float, now_s: float) -> str:
+    """Return a sentence about a certificate, without its subject."""
+    date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expiry_s))
+    if not is_expiring(expiry_s, now_s):
+        return f"valid until {date}"
+    return f"{'expires' if now_s < expiry_s else 'has expired'} on {date}; renew it, or connections fail."
+
+
+def describe_throttling(subject: str = "this service") -> str:
+    """Return the sentence for a client that a broker has paused."""
+    return f"Kafka throttles {subject}, so records arrive late; ask Kafka's operator for a higher quota."
+
+
+class ConnectionMonitor:
+    """Reports in metrics, in the log and in the file ``path``. ``files`` are those of ``list_certificate_files``."""
+
+    def __init__(
+        self, meter: Meter, files: Mapping[str, Path], path: Path | None = None, clock: Callable[[], float] = time.time
+    ) -> None:
+        self._meter = meter
+        self._files = files
+        self._path = path
+        self._clock = clock
+        self._throttled_s = -math.inf
+        self._warnings: list[str] = []
+
+    def on_throttle(self, _pause_s: float) -> None:
+        """Note that a broker has paused a connection. Any thread may call this."""
+        self._throttled_s = self._clock()
+
+    def list_warnings(self) -> list[str]:
+        """Return the present warnings, and set the metric. The files are read again, because they may be renewed."""
+        now_s = self._clock()
+        warnings = [describe_throttling()] if now_s < self._throttled_s + THROTTLED_S else []
+        for name, expiry_s in read_expiries(self._files).items():
+            self._meter.set("flobc_certificate_expiry_timestamp_seconds", expiry_s, setting=name)
+            if is_expiring(expiry_s, now_s):
+                warnings.append(f"The certificate in {name} {describe_expiry(expiry_s, now_s)}")
+        return warnings
+
+    def report(self) -> None:
+        """Log each new warning, and keep the file current."""
+        warnings = self.list_warnings()
+        for warning in warnings:
+            if warning not in self._warnings:
+                logger.warning("%s", warning)
+        self._warnings = warnings
+        if self._path is not None:
+            with suppress(OSError):  # other parts report a full disk
+                if warnings:
+                    write_atomically(self._path, [f"{warning}\n".encode() for warning in warnings], flush=False)
+                else:
+                    self._path.unlink(missing_ok=True)
