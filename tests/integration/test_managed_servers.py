@@ -16,7 +16,7 @@ from kafka.admin import ConfigResource
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic, get_version
 from flobc.chain.run_directory import load_genesis
-from flobc.errors import UsageError
+from flobc.errors import TransientError, UsageError
 from flobc.ops.doctor import check_health_issues, check_kafka, check_redis
 from flobc.ports.topics import get_topic_names
 from flobc.runtime.settings import find_kafka
@@ -97,6 +97,8 @@ def test_a_connection_logs_in_again_with_a_renewed_file(
                 get_version(replace(settings, token_source=first))
             except UsageError:
                 return True
+            except TransientError:  # it has expired in the middle of a connection
+                pass
             return False
 
         wait_until(has_expired, "the end of the first token")

@@ -61,6 +61,7 @@ connections.max.reauth.ms=3600000
 listener.name.clients.sasl.enabled.mechanisms=OAUTHBEARER
 listener.name.clients.oauthbearer.sasl.jaas.config={oauth}.OAuthBearerLoginModule required;
 listener.name.clients.oauthbearer.sasl.server.callback.handler.class={oauth}.OAuthBearerValidatorCallbackHandler
+sasl.oauthbearer.jwt.validator.class={oauth}.BrokerJwtValidator
 sasl.oauthbearer.jwks.endpoint.url={keys}
 sasl.oauthbearer.expected.issuer={issuer}
 sasl.oauthbearer.expected.audience={audience}

@@ -7,11 +7,12 @@
 #   sh kafka-acls.sh
 #
 # ADMIN is a file of client properties of a super user; CHAIN the first 16 digits of the chain id (flobc status).
+# If the nodes have FLOBC_KAFKA_TOPIC_PREFIX, set it here too.
 # Kafka's own kafka-acls.sh and kafka-configs.sh must be on the PATH.
 set -eu
 
-LOG="flobc.$CHAIN.log"
-UPDATES="flobc.$CHAIN.updates"
+LOG="${FLOBC_KAFKA_TOPIC_PREFIX:-}flobc.$CHAIN.log"
+UPDATES="${FLOBC_KAFKA_TOPIC_PREFIX:-}flobc.$CHAIN.updates"
 
 TRAINER_BYTES_PER_S="${TRAINER_BYTES_PER_S:-10000000}"
 VALIDATOR_BYTES_PER_S="${VALIDATOR_BYTES_PER_S:-100000000}"

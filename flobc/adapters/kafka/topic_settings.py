@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import product
 
 from flobc.adapters.kafka.connection import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES, to_ms
 
@@ -25,6 +26,14 @@ _LARGER_SEGMENTS_BYTES = (4 * SEGMENT_BYTES, 8 * SEGMENT_BYTES)
 _LONGER_MS = (3_600_000, 4 * 3_600_000, 24 * 3_600_000)
 """For policies that demand an hour, four hours or a day. The defaults are a week."""
 _IN_SYNC = "min.insync.replicas"
+_STATED = (
+    (),
+    (_IN_SYNC,),
+    ("retention.ms",),
+    (_IN_SYNC, "retention.ms", "cleanup.policy"),
+    (_IN_SYNC, "retention.ms", "cleanup.policy", "retention.bytes", "max.message.bytes"),
+)
+"""The settings of the small requests, because a policy may also insist that a request states some."""
 
 
 @dataclass(frozen=True)
@@ -149,18 +158,14 @@ def negotiate(
     best = NewTopic(partitions[0], copies, _choose_best([*settings, _build_in_sync(copies)]))
     if (answer := try_out(best)).refusal is None:
         return Offer(best, answer)
-    for count in partitions:
-        for choice in (copies, BROKERS_CHOICE):
-            # A policy may also insist that a request states the retention, or the copies in sync.
-            for stated in ((), (_IN_SYNC,), ("retention.ms",), (_IN_SYNC, "retention.ms", "cleanup.policy")):
-                request = NewTopic(count, choice, {name: best.configs[name] for name in stated})
-                if (first := try_out(request)).refusal is None:
-                    return _add_settings(try_out, Offer(request, first), [*settings, _build_in_sync(first.copies)])
-    needed = replace(
-        best, configs=_choose_best([*(each for each in settings if each.is_required), _build_in_sync(copies)])
-    )
-    answer = try_out(needed)
-    return Offer(needed, answer) if answer.refusal else _add_settings(try_out, Offer(needed, answer), settings)
+    reasons = []
+    for count, choice, stated in product(partitions, (copies, BROKERS_CHOICE), _STATED):
+        request = NewTopic(count, choice, {name: best.configs[name] for name in stated})
+        if (answer := try_out(request)).refusal is None:
+            return _add_settings(try_out, Offer(request, answer), [*settings, _build_in_sync(answer.copies)])
+        if (count, choice) == (best.partitions, best.copies):
+            reasons.append(answer.refusal)
+    return Offer(best, Answer("; ".join(dict.fromkeys(reasons))))
 
 
 def _add_settings(try_out: Callable[[NewTopic], Answer], offer: Offer, settings: Iterable[Setting]) -> Offer:

@@ -29,8 +29,8 @@ MIN_AGE_S = 60.0
 """A ledger deletes no block or record that is younger.
 
 Validators save a checkpoint every ten seconds. If all of them restart at once, the log must still contain the records
-after these checkpoints. A master of Redis that a failover has replaced accepts writes for about ten seconds, so this age
-also keeps the records from which a ledger writes them again.
+after these checkpoints. A master of Redis that a failover has replaced accepts writes for about ten seconds, so this
+age also keeps the records from which a ledger writes them again.
 """
 
 logger = logging.getLogger(__name__)
