@@ -6,14 +6,18 @@ These tests need a broker of their own. CI runs their short forms: ``test_kafka.
 
 from __future__ import annotations
 
+import shutil
+import threading
 import uuid
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from kafka.admin import ConfigResource
 
+from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic, get_version
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
@@ -23,9 +27,10 @@ from flobc.runtime.settings import find_kafka
 from tests.support.certificates import build_authority
 from tests.support.external_system import external_system
 from tests.support.managed_servers import ManagedServers, limit_client, managed_servers
+from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites
 from tests.support.system import TASK
 from tests.support.topics import append_one, keep_trying, read_entries
-from tests.support.waiting import wait_until
+from tests.support.waiting import start, wait_until
 
 pytestmark = pytest.mark.soak
 LIFETIME_S = 8
@@ -78,6 +83,50 @@ def test_a_chain_outlives_its_tokens_and_their_server_s_outage(servers: ManagedS
     with servers.open_admin() as admin:
         configs = admin.describe_configs([ConfigResource("topic", log)], config_filter="all")["topic"][log]
     assert configs["segment.bytes"]["value"] == str(64 << 20)
+
+
+def test_sites_run_a_study_with_an_endpoint_and_with_a_file(
+    servers: ManagedServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    require_programs()
+    for variable in servers.environment:
+        monkeypatch.delenv(variable)
+    token = tmp_path / "token"
+    shared = {"FLOBC_KAFKA_SASL_MECHANISM": "OAUTHBEARER", "FLOBC_KAFKA_TOPIC_PREFIX": servers.topic_prefix}
+    grant = {
+        f"FLOBC_KAFKA_{each}": servers.environment[f"FLOBC_KAFKA_{each}"] for each in ("TOKEN_URL", "USER", "PASSWORD")
+    }
+    logins = {"north": grant, "south": {"FLOBC_KAFKA_TOKEN_FILE": str(token)}}
+    port = find_free_ports(2 * len(logins))
+    ending = threading.Event()
+
+    def renew() -> None:
+        while not ending.is_set():
+            write_atomically(token, [servers.tokens.sign_token("south", 3 * LIFETIME_S).encode()])
+            ending.wait(1)
+
+    with running_sites(tmp_path) as sites, ExitStack() as stack:
+        stack.callback(ending.set)
+        start(renew)
+        for number, site in enumerate(logins):
+            (tmp_path / "data" / site).mkdir(parents=True)
+            (tmp_path / "data" / site / "rows.txt").write_text(site)
+            sites.run(f"flobc site init {site} --dataset patients=data/{site} --address 127.0.0.1:{port + 2 * number}")
+        made = sites.ask(
+            f"flobc federation new trial */*.card --kafka sasl_ssl://{servers.kafka} --kafka-ca {servers.ca}"
+        )
+        for site, login in logins.items():
+            sites.start(site, f"flobc site run {site} --federation trial.json --id {made['id']}", shared | login)
+        (tmp_path / "code").mkdir()
+        shutil.copy(ROOT / "examples" / "numpy_task.py", tmp_path / "code" / "task.py")
+        terms = "--dataset patients --rounds 3 --round-timeout 1h --purpose 'Try tokens' --dir north"
+        digest = sites.ask(f"flobc study propose tokens code/task.py {terms}")["digest"]
+        for site in logins:
+            sites.wait_for(site, "tokens")
+            sites.run(f"flobc study approve tokens --digest {digest} --dir {site}")
+        sites.run("flobc study export tokens --out tokens --wait --dir south")
+        assert sites.ask("flobc verify tokens/chain.flobc.zip")["height"] == 3
+        assert [sites.read(site).problems for site in logins] == [(), ()]
 
 
 def test_a_connection_logs_in_again_with_a_renewed_file(

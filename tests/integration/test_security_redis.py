@@ -14,6 +14,7 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import RedisModels, RedisStates
 from flobc.errors import FlobcError, UsageError
+from flobc.ops.doctor import check_redis
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.task_api.model_digest import compute_model_digest
 from tests.support.certificates import build_authority, build_tls
@@ -111,6 +112,20 @@ def test_whoever_is_no_ledger_gets_nothing(redis: SecureRedis, tls: TlsSettings)
         client = RedisClient(redis.build_settings(user, password, tls, tls.ca))
         sentence = expect_refusal(lambda client=client: client.call("GET", client.key("head")), "refuses the user")  # type: ignore[misc]
         assert "not the password" not in sentence
+
+
+def test_doctor_reads_the_certificates_of_both_sides(
+    redis: SecureRedis, tls: TlsSettings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = build_tls(tls.ca, "old", days=3)
+    for name in ("ca", "certificate", "key"):
+        monkeypatch.setenv(f"FLOBC_REDIS_{name.upper()}", str(getattr(own, name)))
+    findings = check_redis(f"rediss://admin:{redis.passwords['admin']}@{redis.address}", None)
+    assert {each.check: each.level for each in findings if each.check.startswith("certificate")} == {
+        "certificate in FLOBC_REDIS_CA": "ok",
+        "certificate in FLOBC_REDIS_CERTIFICATE": "warning",
+        f"certificate of Redis {redis.address}": "ok",
+    }
 
 
 def test_certificates_are_asked_for_on_both_sides(redis: SecureRedis, tls: TlsSettings, tmp_path: Path) -> None:

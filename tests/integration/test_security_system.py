@@ -19,6 +19,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
 from flobc.errors import DataError, TransientError
 from flobc.frameworks.thread_limits import prepare_worker
+from flobc.ops.doctor import check_grpc_certificates
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id
@@ -253,6 +254,11 @@ def test_the_sample_rights_are_enough_for_a_chain(system: SecureSystem, capsys: 
         assert first is not None
         assert any(decision.weight for decision in first.accepted), "the trainer's update was not used"
         require_looks(system, get_chain_id(genesis).hex(), capsys)
+        with pytest.MonkeyPatch.context() as patch:
+            for name in ("ca", "certificate", "key"):
+                patch.setenv(f"FLOBC_GRPC_{name.upper()}", str(getattr(system.tls["trainer-0"], name)))
+            *_, served = check_grpc_certificates([system.addresses["ledger-0"]], ())
+        assert (served.level, served.check) == ("ok", f"certificate of ledger {system.addresses['ledger-0']}")
     finally:
         client.close()
     assert len(list_denials(system, system.tls["ledger-0"])) == before, "a ledger was refused something"

@@ -97,6 +97,7 @@ class MemorySite:
         self.files = SiteFiles(self.root)
         self.runner = RecordingRunner()
         self.link = None
+        self.kafka = KafkaAccess(kafka="kafka:9092")
         self._sites = sites
 
     def start(self):
@@ -113,9 +114,7 @@ class MemorySite:
         )
         ports = (self.link, self.presence, self.runner, self.files)
         self.metrics = Metrics()
-        self.service = SiteService(
-            self.directory, self._sites.federation, KafkaAccess(kafka="kafka:9092"), ports, self.metrics
-        )
+        self.service = SiteService(self.directory, self._sites.federation, self.kafka, ports, self.metrics)
         self.link.start()
 
     def stop(self):

@@ -13,6 +13,7 @@ from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.privacy.accountant import compute_epsilon
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
+from flobc.runtime.credentials import KafkaAccess
 from flobc.site.directory import SiteDirectory
 from flobc.site.doctor_checks import examine_site
 from flobc.site.requests import Approve, CheckAgain, Decline, RestoreAccount, StartNow, encode_request
@@ -23,6 +24,7 @@ from flobc.studies.federation import build_next_version
 from flobc.studies.records import Status, Stop, sign_record
 from flobc_site.jobs import MAX_ATTEMPTS
 from flobc_site.nodes import COMPARE_S, DEPARTED_S, MAX_STARTS, RESTART_S, SILENT_S
+from tests.support.certificates import build_authority, build_tls
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.scraping import add_up, scrape
 from tests.support.studies import CODE, NAMES, PASSED
@@ -61,6 +63,22 @@ def finish(site, monkeypatch, study="relapse"):
     """Let a study end well. Real results are verified in the tests with real nodes."""
     monkeypatch.setattr(StudyFolder, "take_result", lambda *_: bytes(32))
     (site.root / "studies" / study / "work" / RESULT).touch()
+
+
+def test_a_running_study_gets_each_renewed_token_and_the_site_watches_kafka_s_certificate(standing, tmp_path):
+    site = standing["south"]
+    token = tmp_path / "token"
+    token.write_text("first")
+    tls = build_tls(build_authority(tmp_path / "tls"), "south", days=3)
+    site.kafka = KafkaAccess(kafka="kafka:9092", kafka_token_file=token, kafka_certificate=tls.certificate)
+    site.start()
+    standing.propose()
+    copy = site.root / "studies" / "relapse" / "input" / "files" / "kafka_token_file"
+    assert copy.read_text() == "first"
+    token.write_text("second")
+    standing.settle()
+    assert (copy.read_text(), site.runner.starts) == ("second", ["relapse"])
+    assert any("FLOBC_KAFKA_CERTIFICATE expires on" in message for _, message in list_findings(site))
 
 
 def test_a_budget_that_comes_too_late_is_explained(standing):
