@@ -111,7 +111,7 @@ trainers:
   # The index of the first pod. A release of invited trainers sets it to use other shards than the owner's trainers.
   firstIndex: 0
   # How an upgrade replaces the pods, as in a StatefulSet. The default is one at a time, which is slow for many trainers
-  # (`flobc docs platforms`).
+  # (`flobc docs kubernetes`).
   updateStrategy: {type: RollingUpdate}
   # The Secret with the keys `trainer-N`; "" for the one that the genesis Job creates. Trainers without a key create one.
   existingKeysSecret: ""

@@ -108,12 +108,7 @@ class TestTheCommandsOfTheReadme:
         release.kubectl("delete", "pod", "flobc-kafka-0", timeout_s=PATIENCE_S)
         release.wait_for_pods("kafka", 1)
         release.wait_for_blocks()
-        # The archive takes all updates from Kafka's log. Only a validator can decrypt them.
-        flobc = ("exec", "flobc-validator-0", "--container", "validator", "--", "flobc")
-        servers = ("flobc-ledger.flobc.svc:7000", "--kafka", "flobc-kafka.flobc.svc:9092", "--genesis", "/data/genesis")
-        release.kubectl(*flobc, "chain", "archive", *servers, "--payloads", "--out", "/data/all", timeout_s=PATIENCE_S)
-        options = ("--full", "--secrets", "/data/secrets", "--json")
-        report = json.loads(release.kubectl(*flobc, "verify", "/data/all", *options, timeout_s=PATIENCE_S))
+        report = release.verify_in_full("flobc-kafka.flobc.svc:9092")
         assert (report["first"], report["complete"]) == (1, True)
         assert report["height"] > height >= 10
 

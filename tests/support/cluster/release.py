@@ -195,6 +195,15 @@ class Release:
         report: dict[str, Any] = json.loads(run.stdout)
         return report
 
+    def verify_in_full(self, kafka: str) -> dict[str, Any]:
+        """What ``flobc verify --full`` says of an archive with all updates of Kafka's log (``kafka.keepUpdates``)."""
+        flobc = ("exec", f"{self.name}-validator-0", "--container", "validator", "--", "flobc")  # only it can decrypt
+        servers = (f"{self.name}-ledger.{self.namespace}.svc:7000", "--kafka", kafka, "--genesis", "/data/genesis")
+        self.kubectl(*flobc, "chain", "archive", *servers, "--payloads", "--out", "/data/all", timeout_s=PATIENCE_S)
+        options = ("--full", "--secrets", "/data/secrets", "--json")
+        report: dict[str, Any] = json.loads(self.kubectl(*flobc, "verify", "/data/all", *options, timeout_s=PATIENCE_S))
+        return report
+
     def describe(self) -> str:
         """Pods, the newest events, and the last words of each pod that is not ready."""
         said = [self.kubectl("get", "pods", "--output", "wide", check=False)]
