@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import dataclasses
 import platform
+import ssl
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
@@ -20,16 +21,21 @@ from flobc.adapters.filesystem.key_files import is_private, load_key_file
 from flobc.adapters.grpc import LedgerClient, Timeouts, is_serving
 from flobc.adapters.kafka import (
     COPIES,
+    KafkaSettings,
     Replication,
+    TokenEndpoint,
     check_topic,
     describe_replication,
     get_version,
     get_wanted_in_sync,
+    list_brokers,
+    list_risks,
     list_volumes,
     read_newest,
     read_socket_buffers,
 )
 from flobc.adapters.redis.client import RedisClient, check_server
+from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
 from flobc.analysis.problem_notices import Notice, list_sentences, read_notices
@@ -42,8 +48,10 @@ from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
 from flobc.node.retention import compute_updates_window_s
+from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
+from flobc.ports.tls_diagnosis import ask_for_expiry, connect_directly
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
@@ -53,11 +61,13 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.runtime import connection_monitor
+from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
-from flobc.runtime.event_loop import UPDATE_PARTITIONS
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.studies.chain_study import build_annotations, read_annotations, read_study
+from flobc.text.formatting import show_count
 from flobc.version import __version__
 
 _TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
@@ -170,13 +180,18 @@ def check_kafka(
 
     ``rounds`` is the height at which training ends, if it does. ``client`` knows the chain's reconfigurations.
     """
+    pauses_s: list[float] = []
     try:
-        settings = dataclasses.replace(find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5)
+        settings = dataclasses.replace(
+            find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5, on_throttle=pauses_s.append
+        )
+        yield from check_own_certificates("KAFKA", settings.tls_ca_file, settings.tls_certificate_file)
         yield CheckResult("ok", "Kafka", f"answers at {address}, version {get_version(settings)} or newer")
     except FlobcError as error:
         yield CheckResult("problem", "Kafka", str(error))
         return
     try:
+        yield from _check_kafka_certificates(settings)
         yield from check_socket_buffers(read_socket_buffers(settings))
         yield from (check_store(usage, root) for usage in list_volumes(settings))
     except FlobcError as error:  # the other brokers may serve the chain
@@ -185,25 +200,83 @@ def check_kafka(
         yield CheckResult(
             "warning", "topics and progress", "not checked, because the genesis is missing; give --genesis."
         )
-        return
+    else:
+        yield from _check_topics(settings, client or LightClient(genesis), genesis, rounds)
+    if pauses_s:
+        yield CheckResult("warning", "Kafka's quota", describe_throttling(f"this command for {sum(pauses_s):.1f} s"))
+
+
+def _check_kafka_certificates(settings: KafkaSettings) -> Iterator[CheckResult]:
+    if settings.security_protocol.endswith("SSL"):
+        files = (settings.tls_ca_file, settings.tls_certificate_file, settings.tls_key_file)
+        yield from check_server_certificates("Kafka", list_brokers(settings), _build_context(*files), settings.proxy)
+    endpoint = settings.token_source
+    if isinstance(endpoint, TokenEndpoint) and endpoint.has_tls:
+        yield from check_server_certificates(
+            "token endpoint", [endpoint.address], endpoint.build_context(), endpoint.proxy
+        )
+
+
+def check_own_certificates(prefix: str, ca: Path | None, certificate: Path | None) -> Iterator[CheckResult]:
+    """Yield when the files of the variables ``FLOBC_<prefix>_CA`` and ``FLOBC_<prefix>_CERTIFICATE`` expire."""
+    files = {f"FLOBC_{prefix}_{kind}": path for kind, path in (("CA", ca), ("CERTIFICATE", certificate)) if path}
+    for name, expiry_s in read_expiries(files).items():
+        yield check_expiry(f"certificate in {name}", expiry_s, time.time())
+
+
+def check_server_certificates(
+    role: str,
+    addresses: Iterable[str],
+    context: ssl.SSLContext,
+    proxy: HttpProxy | None = None,
+    server_name: str | None = None,
+) -> Iterator[CheckResult]:
+    """Yield when the servers' certificates expire. Other checks report a server that makes no TLS connection."""
+    for address in addresses:
+        expiry_s = ask_for_expiry(address, context, connect_directly if proxy is None else proxy.connect, server_name)
+        if expiry_s is not None:
+            yield check_expiry(f"certificate of {role} {address}", expiry_s, time.time())
+
+
+def check_expiry(check: str, expiry_s: float, now_s: float) -> CheckResult:
+    """Return whether a certificate is valid for long enough."""
+    level: Level = "problem" if expiry_s <= now_s else "warning" if is_expiring(expiry_s, now_s) else "ok"
+    return CheckResult(level, check, describe_expiry(expiry_s, now_s))
+
+
+def _build_context(ca: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with suppress(OSError):  # other checks report a file that cannot be used
+        if ca is None:
+            context.load_default_certs()
+        else:
+            context.load_verify_locations(ca)
+        if certificate is not None:
+            context.load_cert_chain(certificate, key, "")
+    return context
+
+
+def _check_topics(
+    settings: KafkaSettings, client: LightClient, genesis: Genesis, rounds: int | None
+) -> Iterator[CheckResult]:
     log, updates = get_topic_names(genesis)
-    client = client or LightClient(genesis)
     newest = client.get_configuration(get_configured_at(client.reconfigurations) + 1)
     window_s = compute_updates_window_s(newest.params.sync)
-    for name, partitions, retention_s in ((log, 1, None), (updates, UPDATE_PARTITIONS, window_s)):
+    for name, partitions, retention_s in ((log, 1, None), (updates, None, window_s)):
+        check = f"topic {settings.get_topic(name)}"
         try:
             if not check_topic(settings, name, partitions, retention_s):
-                missing = "does not exist yet; the first validator that starts creates it."
-                yield CheckResult("warning", f"topic {name}", missing)
+                yield CheckResult("warning", check, "does not exist yet; the first validator that starts creates it.")
                 continue
-            yield CheckResult("ok", f"topic {name}", "settings are correct")
-            copies = check_copies(name, describe_replication(settings, name))
+            risks = [CheckResult("warning", check, risk) for risk in list_risks(settings, name, retention_s)]
+            yield from risks or [CheckResult("ok", check, "settings are correct")]
+            copies = check_copies(settings.get_topic(name), describe_replication(settings, name))
             yield copies
             if name == log and copies.level != "problem":
                 records = read_newest(settings, log, NEWEST_RECORDS)
                 yield check_progress(client, records, time.time(), rounds)
         except FlobcError as error:
-            yield CheckResult("problem", f"topic {name}", str(error))
+            yield CheckResult("problem", check, str(error))
 
 
 def check_socket_buffers(buffers: Mapping[str, int]) -> Iterator[CheckResult]:
@@ -224,7 +297,7 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
     """Return whether a topic can be written, and whether it would survive the loss of a broker."""
     check = f"copies of {name}"
     copies = replication.copies
-    needed = min(replication.min_in_sync, copies)
+    needed = min(replication.min_in_sync or 1, copies)
     leaderless = [number for number, count in sorted(replication.in_sync.items()) if not count]
     in_sync = min(replication.in_sync.values(), default=0)
     if leaderless:
@@ -240,6 +313,8 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
             f"{copies}, although Kafka has {replication.brokers} brokers, so fewer failures lose the topic; add copies."
         )
         return CheckResult("warning", check, todo, "kafka-reassign-partitions.sh --help")
+    if replication.min_in_sync is None:
+        return CheckResult("ok", check, f"{copies}, all in sync")
     if needed < get_wanted_in_sync(copies):
         todo = f"{copies}, but a record counts when only one has it, so the loss of that broker can lose it."
         alter = f"--alter --entity-type topics --entity-name {name} --add-config min.insync.replicas=2"
@@ -304,7 +379,9 @@ def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]])
 def check_redis(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
     """Yield whether Redis answers, persists its data, has free memory, and has the right time."""
     try:
-        with closing(RedisClient(find_redis(address, "flobc" if genesis is None else get_prefix(genesis)))) as client:
+        settings = find_redis(address, "flobc" if genesis is None else get_prefix(genesis))
+        yield from _check_redis_certificates(settings)
+        with closing(RedisClient(settings)) as client:
             info = client.get_info()
             # Valkey also reports the version of Redis that it is compatible with
             release = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version")
@@ -317,14 +394,30 @@ def check_redis(address: str, genesis: Genesis | None, root: Path | None = None)
         yield CheckResult("problem", "Redis", str(error))
 
 
+def _check_redis_certificates(settings: RedisSettings) -> Iterator[CheckResult]:
+    if settings.tls:
+        yield from check_own_certificates("REDIS", settings.tls_ca, settings.tls_certificate)
+        servers = [show_address(*server) for server in settings.sentinels or ((settings.host, settings.port),)]
+        context = _build_context(settings.tls_ca, settings.tls_certificate, settings.tls_key)
+        yield from check_server_certificates("Sentinel" if settings.sentinels else "Redis", servers, context)
+
+
 def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
     """Yield whether the server's settings prevent data loss. **Raises** TransientError."""
+    check = "Redis's settings"
     try:
         check_server(client)
     except FlobcError as error:
-        yield CheckResult("problem", "Redis's settings", str(error))
+        yield CheckResult("problem", check, str(error))
+        return
+    info = client.get_info()
+    replicas = int(info.get("connected_slaves", 0))
+    if info.get("aof_enabled") or replicas:
+        durability = "appendonly yes" if info.get("aof_enabled") else f"durable by {show_count(replicas, 'replica')}"
+        yield CheckResult("ok", check, f"writable, {durability}, maxmemory-policy {info['maxmemory_policy']}")
     else:
-        yield CheckResult("ok", "Redis's settings", "writable, appendonly yes, maxmemory-policy noeviction")
+        todo = "it has no AOF and has lost its replicas, so a crash would lose certified blocks; add a replica."
+        yield CheckResult("warning", check, todo)
 
 
 def check_clock(name: str, ahead_s: float) -> CheckResult:
@@ -337,6 +430,17 @@ def check_clock(name: str, ahead_s: float) -> CheckResult:
             "timedatectl set-ntp true",
         )
     return CheckResult("ok", name, f"differs from this machine's clock by {ahead_s:+.1f} s")
+
+
+def check_grpc_certificates(ledgers: Sequence[str], validators: Sequence[str]) -> Iterator[CheckResult]:
+    """Yield when the certificates for mutual TLS expire. **Raises** UsageError when the settings are wrong."""
+    if (tls := find_tls()) is None:
+        return
+    yield from check_own_certificates("GRPC", tls.ca, tls.certificate)
+    context = _build_context(tls.ca, tls.certificate, tls.key)
+    context.set_alpn_protocols(["h2"])  # gRPC's server accepts nothing else
+    for role, addresses in (("ledger", ledgers), ("validator", validators)):
+        yield from check_server_certificates(role, addresses, context, tls.proxy, tls.server_name)
 
 
 def check_serving(role: str, addresses: tuple[str, ...]) -> Iterator[CheckResult]:
@@ -420,11 +524,13 @@ MAX_NAMED = 5
 
 
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
-    """Yield what the nodes of a local system have reported: why they do not take part, and backdoors."""
+    """Yield what the nodes of a local system have reported: why they take no part, backdoors, and warnings."""
     for directory in sorted((root / "nodes").glob("*")):
         yield from map(describe_health_issue, read_health_issues(directory))
         for line in read_health_issues(directory, BACKDOORS_FILE_NAME):
             yield describe_backdoor(directory.name, line)
+        for line in read_health_issues(directory, connection_monitor.FILE_NAME):
+            yield CheckResult("warning", directory.name, line)
 
 
 def describe_health_issue(line: str) -> CheckResult:
@@ -604,6 +710,8 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
         )
     if subject.redis is not None:
         yield from check_redis(subject.redis, subject.genesis, subject.root)
+    if subject.ledgers or subject.validators:
+        yield from check_grpc_certificates(subject.ledgers, subject.validators)
     if subject.validators:
         yield from check_serving("validator", subject.validators)
     if subject.ledgers:

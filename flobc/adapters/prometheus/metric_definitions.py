@@ -51,6 +51,11 @@ SERVICE = (
     Metric(
         "flobc_nodes_hindered", "Nodes of this service that do not take part in the chain; the service's log says why."
     ),
+    Metric(
+        "flobc_certificate_expiry_timestamp_seconds",
+        "Time at which the certificate, or the newest CA, in the file of this setting expires.",
+        ("setting",),
+    ),
     Metric("flobc_restarts", "How often in a row this service has ended without being asked to."),
     Metric(PHASE_METRIC, "Time at which a load test last announced its present phase.", ("ratio", "phase")),
     Metric("flobc_busy_seconds_total", "Seconds in which at least one job ran. Otherwise the service waits."),
@@ -177,6 +182,11 @@ KAFKA = (
     Metric("flobc_kafka_publish_seconds", "Seconds from an append until Kafka acknowledged it.", ("topic",), _ANSWER_S),
     Metric("flobc_kafka_sent_bytes_total", "Bytes of acknowledged keys and values.", ("topic",)),
     Metric("flobc_kafka_publish_errors_total", "Appends that were not acknowledged.", ("topic",)),
+    Metric(
+        "flobc_kafka_throttled_seconds_total",
+        "Seconds for which a broker's quota has paused connections, summed over the connections.",
+        ("topic",),
+    ),
 )
 REDIS = (
     Metric("flobc_blocks_recorded_total", "Blocks that this ledger has found in the store or written to it."),
