@@ -88,7 +88,7 @@ def test_run_installs_a_chain_that_verify_accepts(checkout: Checkout) -> None:
     assert checkout.release.verify()["chain"][:8] in checkout.run(VERIFY)
 
 
-def test_dev_runs_each_change_in_the_same_containers_and_uninstalls_at_the_end(checkout: Checkout) -> None:
+def test_dev_runs_each_change_in_the_same_pods_and_uninstalls_at_the_end(checkout: Checkout) -> None:
     release = checkout.release
     source = checkout.folder / "flobc" / "version.py"  # every service imports it
     original = source.read_text()
@@ -101,13 +101,17 @@ def test_dev_runs_each_change_in_the_same_containers_and_uninstalls_at_the_end(c
         release.wait_until(f"skaffold says {text!r}", has_ended_or_said, timeout_s)
         assert dev.poll() is None, checkout.log.read_text()[-4000:]
 
+    def list_services() -> dict[str, str]:
+        named = [pod["metadata"] for pod in release.list_objects("pods")]
+        return {pod["name"]: pod["uid"] for pod in named if pod["labels"]["app.kubernetes.io/component"] in ROLES}
+
     def have_all_logged(text: str) -> bool:
         return all(text in release.kubectl("logs", pod) for pod in pods)
 
     try:
         wait_for_output("Watching for changes", 1, BUILD_S)
         release.wait_for_blocks()
-        pods = [pod for role in ROLES for pod in release.list_ready(role)]
+        pods = list_services()
         # The first change crashes every service, and the second one repairs them.
         for number, statement in enumerate(("raise SystemExit('change 1')", "print('change 2')"), start=1):
             source.write_text(f"{original}{statement}\n")
@@ -115,7 +119,7 @@ def test_dev_runs_each_change_in_the_same_containers_and_uninstalls_at_the_end(c
             release.wait_until(f"change {number} runs", lambda number=number: have_all_logged(f"change {number}"))
         release.wait_for_pods("ledger", 1)
         release.wait_for_blocks()
-        assert {pod for role in ROLES for pod in release.list_ready(role)} <= set(pods)
+        assert list_services() == pods
     finally:
         dev.send_signal(signal.SIGINT)
         dev.wait(PATIENCE_S)
