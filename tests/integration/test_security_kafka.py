@@ -105,6 +105,13 @@ def test_each_role_does_its_work(kafka: SecureKafka) -> None:
         read(kafka.build_settings(user), name)
 
 
+def test_a_user_who_may_not_read_a_topic_s_settings_is_warned(
+    kafka: SecureKafka, caplog: pytest.LogCaptureFixture
+) -> None:
+    ensure_topic(kafka.build_settings("operator"), UPDATES, 2, None)
+    assert "its settings cannot be checked; allow this user DescribeConfigs." in caplog.text
+
+
 def test_a_ledger_does_not_write_the_log(kafka: SecureKafka) -> None:
     expect_refusal(lambda: append(kafka.build_settings("ledger-0"), LOG), f"append to {LOG}", "AuthorizationFailed")
 

@@ -89,7 +89,7 @@ class KafkaSettings:
     @property
     def token_provider(self) -> TokenProvider | None:
         """What gives the tokens for OAUTHBEARER, or None."""
-        return self.token_source and get_token_provider(self.token_source, self.sasl_extensions)
+        return None if self.token_source is None else get_token_provider(self.token_source, self.sasl_extensions)
 
     def get_topic(self, name: str) -> str:
         """Return the name under which Kafka knows a topic."""
