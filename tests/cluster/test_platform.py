@@ -1,8 +1,8 @@
 """A release on a company's platform, by values alone.
 
-The node is tainted, the namespace denies all traffic, and a policy demands a label. The objects are applied in Argo CD's
-order. Kafka and Redis run outside the cluster, restricted like managed services. The tests share one release, and run
-in their order.
+The node is tainted, the namespace denies all traffic, and a policy demands a label. The objects are applied in the
+order of Argo CD. Kafka and Redis run outside the cluster, restricted like managed services. The tests share one
+release, and run in their order.
 """
 
 from __future__ import annotations
