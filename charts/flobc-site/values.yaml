@@ -113,6 +113,10 @@ site:
     limits: {memory: 1Gi}
   # More environment variables, as in a container.
   extraEnv: []
+  # More volumes, as in a pod, such as a Secret with a client certificate for Kafka.
+  extraVolumes: []
+  # More volume mounts, as in a container.
+  extraVolumeMounts: []
   # The ServiceAccount of this pod, which gets the right to create the pods of studies.
   serviceAccount:
     # An account of your own; "" to let the chart create one.
@@ -128,6 +132,10 @@ studies:
     limits: {memory: 4Gi}
   # A runtime class, for GPUs or for a sandbox such as gVisor.
   runtimeClassName: ""
+  # Additional labels of these pods, and of the Job that checks an upgrade.
+  podLabels: {}
+  # Their additional annotations. They opt out of Istio and Linkerd; here you can keep them out of another service mesh.
+  podAnnotations: {}
   # The ServiceAccount of these pods. A study's code can use its identity at a cloud provider.
   serviceAccount:
     # An account of your own; "" to let the chart create one.

@@ -403,6 +403,12 @@ kafka:
       tokenUrl: ""
       # The scope to ask that endpoint for.
       scope: ""
+      # The CA of that endpoint's certificate.
+      ca:
+        # A Secret with the CA; "" if it is the brokers' CA or one of the system's.
+        existingSecret: ""
+        # The key of the CA in that Secret.
+        key: ca.crt
       # Log in with a token of the pod's ServiceAccount for this audience. The roles then need no Secrets.
       audience: ""
       # SASL extensions by name, such as logicalCluster and identityPoolId for Confluent Cloud.
@@ -576,6 +582,8 @@ networkPolicy:
   proxyPorts: []
   # Where all pods may also connect, such as to the control plane of a service mesh; as `egress` in a NetworkPolicy.
   extraEgress: []
+  # Who may also connect to all pods, such as the proxies of a service mesh; as `ingress` in a NetworkPolicy.
+  extraIngress: []
   # Other clients of validators, ledgers and the bundled Kafka, such as invited trainers; as `from` in a NetworkPolicy.
   peers: []
   # Other clients of ledgers, as `from` in a NetworkPolicy.

@@ -24,7 +24,7 @@ _TOPIC_PREFIX = re.compile(r"[A-Za-z0-9._-]{0,200}")
 _EXTENSION = re.compile(r"(?!auth=)([A-Za-z]+)=([ -~]+)")
 """A SASL extension (RFC 7628, section 3.1)."""
 _LOGIN = ("kafka_user", "kafka_password", "kafka_password_file")
-_TOKEN = ("kafka_token_url", "kafka_token_scope", "kafka_token_file", "kafka_sasl_extensions")
+_TOKEN = ("kafka_token_url", "kafka_token_scope", "kafka_token_ca", "kafka_token_file", "kafka_sasl_extensions")
 
 
 def _none_if_empty(value: object) -> object:
@@ -69,6 +69,7 @@ class KafkaAccess(ProxyAccess):
     kafka_password_file: File = Field(default=None, description="file that contains only the password")
     kafka_token_url: Name = Field(default=None, description="for OAUTHBEARER: the OAuth server's token endpoint")
     kafka_token_scope: Name = Field(default=None, description="the scope to request there")
+    kafka_token_ca: File = Field(default=None, description="PEM file of its CA, if that is not Kafka's or the system's")
     kafka_token_file: File = Field(default=None, description="or else a file with the token, read for each login")
     kafka_sasl_extensions: Name = Field(default=None, description="for OAUTHBEARER: NAME=VALUE,NAME=VALUE")
     kafka_ca: File = Field(default=None, description="PEM file of the trusted CAs; default: the system's")
@@ -102,7 +103,8 @@ class KafkaAccess(ProxyAccess):
         if self.kafka_token_url is None:
             return None
         login = (self.kafka_user or "", self.read_kafka_password() or "")
-        return TokenEndpoint(self.kafka_token_url, *login, self.kafka_token_scope, self.kafka_ca, self.build_proxy())
+        ca = self.kafka_token_ca or self.kafka_ca
+        return TokenEndpoint(self.kafka_token_url, *login, self.kafka_token_scope, ca, self.build_proxy())
 
 
 class RedisAccess(BaseModel):
@@ -178,8 +180,7 @@ def _validate_kafka(settings: KafkaAccess) -> None:
         f"is set, but FLOBC_KAFKA_SECURITY={security} does not use it; remove it, or use FLOBC_KAFKA_SECURITY=sasl_ssl."
     )
     if not security.endswith("ssl"):
-        has_https = (settings.kafka_token_url or "").startswith("https://")
-        _refuse(settings, (*(() if has_https else ("kafka_ca",)), "kafka_certificate", "kafka_key"), why)
+        _refuse(settings, ("kafka_ca", "kafka_certificate", "kafka_key"), why)
     if not security.startswith("sasl"):
         _refuse(settings, ("kafka_sasl_mechanism", *_LOGIN, *_TOKEN), why)
     elif settings.kafka_sasl_mechanism == OAUTH:
@@ -201,7 +202,7 @@ def _validate_oauth(settings: KafkaAccess) -> None:
     _parse_extensions(settings.kafka_sasl_extensions)
     if settings.kafka_token_file is not None:
         why = "is set, but the token comes from FLOBC_KAFKA_TOKEN_FILE; remove one of the two."
-        _refuse(settings, ("kafka_token_url", "kafka_token_scope", *_LOGIN), why)
+        _refuse(settings, ("kafka_token_url", "kafka_token_scope", "kafka_token_ca", *_LOGIN), why)
     elif settings.kafka_token_url is None:
         raise UsageError(
             f"FLOBC_KAFKA_SASL_MECHANISM={OAUTH} requires FLOBC_KAFKA_TOKEN_URL or FLOBC_KAFKA_TOKEN_FILE; set one."

@@ -291,7 +291,8 @@ spec:
         - {name: MAX_JOINS, value: '10000'}
         - {name: UNTIL_HEIGHT, value: '1000000000'}
         - {name: NAMESPACE, value: flobc}
-        - {name: LABELS, value: '{"app.kubernetes.io/instance":"flobc","app.kubernetes.io/name":"flobc"}'}
+        - {name: INSTANCE, value: flobc}
+        - {name: COMMON_LABELS, value: '{}'}
         - {name: OMP_NUM_THREADS, value: '1'}
         securityContext:
           allowPrivilegeEscalation: false

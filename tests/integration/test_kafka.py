@@ -61,8 +61,8 @@ def impatient(address: str, **changes: float) -> KafkaSettings:
 
 
 @contextmanager
-def opened(settings: KafkaSettings, name: str) -> Iterator[KafkaTopic]:
-    topic = keep_trying(lambda: KafkaTopic(settings, name))
+def opened(settings: KafkaSettings, name: str, *, forgets: bool = False) -> Iterator[KafkaTopic]:
+    topic = keep_trying(lambda: KafkaTopic(settings, name, forgets=forgets))
     try:
         yield topic
     finally:
@@ -389,17 +389,25 @@ def test_a_topic_of_the_platform_team_is_used_and_its_risks_are_named(kafka_addr
     assert risk.startswith("has message.timestamp.type=CreateTime, so ")
 
 
-def test_a_reader_follows_added_partitions(kafka_address: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reader_follows_added_partitions_unless_it_reads_a_log(
+    kafka_address: str, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("flobc.adapters.kafka.topic._PAUSE_S", 0)
     settings = KafkaSettings(kafka_address)
     ensure_topic(settings, name, 1, 600)
-    with opened(settings, name) as reader, closing(KafkaAdminClient(bootstrap_servers=kafka_address)) as admin:
+    with (
+        opened(settings, name, forgets=True) as reader,
+        opened(settings, name) as log,
+        closing(KafkaAdminClient(bootstrap_servers=kafka_address)) as admin,
+    ):
         append_one(reader, b"before")
         assert [entry.value for entry in read_entries(reader, 1)] == [b"before"]
         admin.create_partitions({name: 2})
         with closing(KafkaProducer(bootstrap_servers=kafka_address)) as writer:
             writer.send(name, b"after", partition=1).get(PATIENCE_S)
         assert [(entry.partition, entry.value) for entry in read_entries(reader, 1)] == [(1, b"after")]
+        assert [entry.value for entry in read_entries(log, 1)] == [b"before"]
+        assert (log.read(1), log.partitions) == ([], 1)
 
 
 def test_a_node_with_another_prefix_is_told_the_right_one(kafka_address: str, name: str) -> None:

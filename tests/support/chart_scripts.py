@@ -90,7 +90,8 @@ def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess
     environment = os.environ | {
         "KUBERNETES_API": f"http://127.0.0.1:{api.server.server_port}",
         "NAMESPACE": "prod",
-        "LABELS": '{"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": "r1"}',
+        "INSTANCE": "r1",
+        "COMMON_LABELS": '{"example.org/owner": "research"}',
         "PYTHONPATH": str(ROOT),
         **variables,
     }

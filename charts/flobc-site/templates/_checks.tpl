@@ -9,7 +9,12 @@
 {{- fail "The federation's id is missing; compare it with the other members, and give it with --set id=ID." -}}
 {{- end -}}
 {{- include "site.checkObjects" . -}}
-{{- include "site.checkLabels" (pick $values "commonLabels" "podLabels") -}}
+{{- include "site.checkLabels" (merge (dict "studies.podLabels" $values.studies.podLabels) (pick $values "commonLabels" "podLabels")) -}}
+{{- range $values.site.extraEnv -}}
+{{- if and (hasPrefix "FLOBC_KAFKA_" .name) (regexMatch `/run/secrets/kubernetes\.io/.*token$` (toString .value)) -}}
+{{- fail (printf "site.extraEnv sets %s to the site's token for Kubernetes, which every study's code would get; mount a projected token with Kafka's audience through site.extraVolumes." .name) -}}
+{{- end -}}
+{{- end -}}
 {{- range $key, $pod := pick $values "site" "studies" -}}
 {{- include "site.checkAccount" (list (printf "%s.serviceAccount" $key) $pod.serviceAccount.annotations $pod.serviceAccount.name) -}}
 {{- end -}}

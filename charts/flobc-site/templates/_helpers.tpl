@@ -15,10 +15,10 @@ app.kubernetes.io/component: {{ .role }}
 {{ include "site.name" .root }}{{ if ne .role "site" }}-{{ .role }}{{ end }}
 {{- end -}}
 
-{{/* The values of a role. Takes root and role; returns YAML. The upgrade's Job needs no rights, as a study. */}}
+{{/* The values of a role. Takes root and role; returns YAML. The upgrade's Job ends and needs no rights, like a study. */}}
 {{- define "site.options" -}}
 {{- $values := .root.Values -}}
-{{- get (dict "site" $values.site "study" $values.studies "upgrade" (pick $values.studies "serviceAccount")) .role | toYaml -}}
+{{- get (dict "site" $values.site "study" $values.studies "upgrade" (omit $values.studies "runtimeClassName")) .role | toYaml -}}
 {{- end -}}
 
 {{/* The affinity of a pod that shares the site's claim: if only one node can mount it, the node of the pods with these

@@ -105,6 +105,9 @@ spec:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- with .Values.site.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: site
           persistentVolumeClaim: {claimName: {{ include "site.claim" . | quote }}}
@@ -124,3 +127,6 @@ spec:
               {{- end }}
         - name: tmp
           emptyDir: {}
+        {{- with .Values.site.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}

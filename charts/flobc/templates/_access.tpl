@@ -39,6 +39,9 @@
 {{- with $kafka.oauth.tokenUrl }}
 - {name: FLOBC_KAFKA_TOKEN_URL, value: {{ . | quote }}}
 {{- end }}
+{{- if $kafka.oauth.ca.existingSecret }}
+- {name: FLOBC_KAFKA_TOKEN_CA, value: /secrets/kafka-token-ca/{{ $kafka.oauth.ca.key }}}
+{{- end }}
 {{- with $kafka.oauth.scope }}
 - {name: FLOBC_KAFKA_TOKEN_SCOPE, value: {{ . | quote }}}
 {{- end }}
@@ -85,7 +88,7 @@
 {{- $kafka := $values.kafka.external -}}
 {{- $logins := dict -}}
 {{- if and (ne $kafka.security "plaintext") (hasKey $kafka .role) -}}
-{{- $_ := set $logins "kafka" (merge (pick (get $kafka .role) "existingSecret") (dict "ca" $kafka.ca "audience" $kafka.oauth.audience)) -}}
+{{- $_ := set $logins "kafka" (merge (pick (get $kafka .role) "existingSecret") (pick $kafka "ca" "oauth")) -}}
 {{- end -}}
 {{- if eq .role "ledger" -}}
 {{- $_ := set $logins "redis" $values.redis.external -}}
@@ -99,16 +102,18 @@
 {{ $server }}:
   secret: {secretName: {{ . | quote }}, defaultMode: 0440{{ if $.optional }}, optional: true{{ end }}}
 {{- end }}
-{{- with ($login.ca).existingSecret }}
-{{ $server }}-ca:
+{{- range $place, $ca := dict "ca" $login.ca "token-ca" ($login.oauth).ca }}
+{{- with ($ca).existingSecret }}
+{{ $server }}-{{ $place }}:
   secret:
     secretName: {{ . | quote }}
-    items: [{key: {{ $login.ca.key | quote }}, path: {{ $login.ca.key | quote }}}] # the Secret may also hold the CA's private key
+    items: [{key: {{ $ca.key | quote }}, path: {{ $ca.key | quote }}}] # the Secret may also hold the CA's private key
     {{- if $.optional }}
     optional: true
     {{- end }}
 {{- end }}
-{{- with $login.audience }}
+{{- end }}
+{{- with ($login.oauth).audience }}
 {{ $server }}-token:
   projected:
     sources: [{serviceAccountToken: {audience: {{ . | quote }}, path: token}}]

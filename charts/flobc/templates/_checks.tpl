@@ -153,7 +153,7 @@
 {{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" -}}
 {{- $names := list "addresses" "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "shared-memory" "tmp" -}}
 {{- $paths := list "/addresses" "/app" "/chain" "/data" "/data-sets" "/dev/shm" "/tmp" -}}
-{{- range list "grpc" "grpc-ca" "kafka" "kafka-ca" "kafka-token" "redis" "redis-ca" -}}
+{{- range list "grpc" "grpc-ca" "kafka" "kafka-ca" "kafka-token" "kafka-token-ca" "redis" "redis-ca" -}}
 {{- $names = append $names (printf "secret-%s" .) -}}
 {{- $paths = append $paths (printf "/secrets/%s" .) -}}
 {{- end -}}
@@ -363,13 +363,13 @@
 {{- end -}}
 {{- $oauth := $kafka.oauth -}}
 {{- if ne $kafka.saslMechanism "OAUTHBEARER" -}}
-{{- if or $oauth.tokenUrl $oauth.scope $oauth.audience $oauth.extensions -}}
+{{- if or $oauth.tokenUrl $oauth.scope $oauth.ca.existingSecret $oauth.audience $oauth.extensions -}}
 {{- fail "kafka.external.oauth is set, but kafka.external.saslMechanism is not OAUTHBEARER; set it, or omit oauth." -}}
 {{- end -}}
 {{- else if eq (empty $oauth.tokenUrl) (empty $oauth.audience) -}}
 {{- fail "kafka.external.saslMechanism is OAUTHBEARER, which needs one source of tokens; set either kafka.external.oauth.tokenUrl or kafka.external.oauth.audience." -}}
-{{- else if and $oauth.scope (not $oauth.tokenUrl) -}}
-{{- fail "kafka.external.oauth.scope is only sent to kafka.external.oauth.tokenUrl; omit it." -}}
+{{- else if and (or $oauth.scope $oauth.ca.existingSecret) (not $oauth.tokenUrl) -}}
+{{- fail "kafka.external.oauth.scope and .ca apply only to kafka.external.oauth.tokenUrl; omit them." -}}
 {{- end -}}
 {{- $hasTls := dict "kafka.external" (hasSuffix "ssl" $kafka.security) "redis.external" $values.redis.external.tls "grpc" (values $values.grpc.tls | join "") -}}
 {{- range $key, $ca := dict "kafka.external" $kafka.ca "redis.external" $values.redis.external.ca "grpc" $values.grpc.ca -}}

@@ -74,11 +74,17 @@ rules:
 {{- end -}}
 {{- $hooks := include "flobc.hookRoles" . | fromYaml -}}
 {{- range include "flobc.extraObjects" . | fromYamlArray -}}
-{{- /* Secret, ExternalSecret, SealedSecret and the like create a Secret of their own name, unless they name a target. */ -}}
-{{- $names := hasSuffix "Secret" .kind | ternary $secrets (get $needed .kind | default list) -}}
-{{- $name := ((.spec).target).name | default .metadata.name -}}
+{{- $names := get $needed .kind | default list -}}
+{{- $name := .metadata.name -}}
+{{- if hasSuffix "Secret" .kind -}}
+{{- /* ExternalSecret, SealedSecret and the like create a Secret of their own name, unless they name a target. */ -}}
+{{- $names = $secrets -}}
+{{- if kindIs "map" (.spec).target -}}{{- $name = .spec.target.name | default $name -}}{{- end -}}
+{{- end -}}
 {{- $notes := .metadata.annotations | default dict -}}
-{{- $isEarly := and (contains "pre-install" (get $notes "helm.sh/hook")) (lt (get $notes "helm.sh/hook-weight" | int) -10) -}}
+{{- $phase := get $notes "argocd.argoproj.io/hook" | default (get $notes "helm.sh/hook") -}}
+{{- $weight := get $notes "argocd.argoproj.io/sync-wave" | default (get $notes "helm.sh/hook-weight") | int -}}
+{{- $isEarly := and (regexMatch "PreSync|pre-install" $phase) (lt $weight -5) -}}
 {{- if and (or $hooks.genesis $hooks.check) (has $name $names) -}}
 {{- if eq .kind "PersistentVolumeClaim" -}}
 {{- fail (printf "extraObjects contains the volume claim %s, but the genesis Job reads it before Helm creates such objects; create and fill the claim before the install." $name) -}}

@@ -69,7 +69,8 @@ spec:
             - {name: UNTIL_HEIGHT, value: {{ .Values.genesis.invitation.untilHeight | int64 | quote }}}
             {{- end }}
             - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
-            - {name: LABELS, value: {{ merge (dict "app.kubernetes.io/name" "flobc" "app.kubernetes.io/instance" .Release.Name) .Values.commonLabels | toJson | quote }}}
+            - {name: INSTANCE, value: {{ .Release.Name | quote }}}
+            - {name: COMMON_LABELS, value: {{ toJson .Values.commonLabels | quote }}}
             - {name: OMP_NUM_THREADS, value: "1"}
             {{- with .Values.validators.launcher }}
             - {name: FLOBC_LAUNCHER, value: {{ . | quote }}}

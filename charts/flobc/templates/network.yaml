@@ -19,6 +19,9 @@ spec:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   policyTypes: [Ingress, Egress]
   ingress:
+    {{- with $policy.extraIngress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
     {{- range $flow := $flows }}
     {{- if and (eq $flow.to $role) (has $flow.from $roles) }}
     - from:

@@ -107,7 +107,7 @@ class TokenProvider(AbstractTokenProvider):  # type: ignore[misc]
         asked_s = self._clock()
         try:
             self._token, lifetime_s = fetch_token(endpoint)
-        except TransientError as error:
+        except FlobcError as error:  # a proxy in front of a failed server may answer like a refusal
             left_s = self._expiry_s - self._clock()
             if left_s < _RETRY_DELAY_S:  # it would expire during the login, which the broker reports as a refusal
                 raise
@@ -161,7 +161,7 @@ def fetch_token(endpoint: TokenEndpoint) -> tuple[str, float]:
         status, body = _post(endpoint)
     except ssl.SSLCertVerificationError as error:
         raise UsageError(
-            f"{server} has a certificate that is not trusted ({error.verify_message}); add its CA to FLOBC_KAFKA_CA."
+            f"{server} has a certificate that is not trusted ({error.verify_message}); set FLOBC_KAFKA_TOKEN_CA."
         ) from error
     except (OSError, http.client.HTTPException) as error:
         if endpoint.proxy is not None:

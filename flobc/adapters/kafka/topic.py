@@ -206,8 +206,11 @@ class KafkaTopic:
         ]
 
     def _follow_partitions(self) -> None:
-        """Also read the partitions that an operator has added, because a writer that starts later uses them."""
-        if time.monotonic() - self._counted_s < _PAUSE_S:
+        """Also read the partitions that an operator has added, because a writer that starts later uses them.
+
+        A complete log keeps its one partition, because its records need one order.
+        """
+        if not self._forgets or time.monotonic() - self._counted_s < _PAUSE_S:
             return
         self._counted_s = time.monotonic()
         count = len(self._consumer.partitions_for_topic(self._topic))

@@ -32,8 +32,12 @@ _STATED = (
     ("retention.ms",),
     (_IN_SYNC, "retention.ms", "cleanup.policy"),
     (_IN_SYNC, "retention.ms", "cleanup.policy", "retention.bytes", "max.message.bytes"),
+    ("segment.bytes", "segment.ms"),
+    (_IN_SYNC, "retention.ms", "cleanup.policy", "segment.bytes", "segment.ms"),
 )
 """The settings of the small requests, because a policy may also insist that a request states some."""
+_LIMITED = {"retention.ms": str(_LONGER_MS[-1]), "retention.bytes": str(1 << 30)}
+"""For policies that insist on a limit. Such a request may be no good, but it leads to the other objections."""
 
 
 @dataclass(frozen=True)
@@ -144,8 +148,13 @@ class Offer:
     refused: Mapping[Setting, str] = field(default_factory=dict)
 
     def list_missing(self) -> list[Setting]:
-        """Return the refused settings that the chain needs, and whose default is known to be no good either."""
-        return [each for each in list_unmet(self.refused, self.answer.configs) if each.is_required]
+        """Return the refused settings that the chain needs, and whose value in the answer is no good either.
+
+        A retention that the answer does not tell counts as no good, because records would vanish without an error.
+        """
+        unmet = list_unmet(self.refused, self.answer.configs)
+        untold = _LIMITED.keys() - self.answer.configs.keys()
+        return [each for each in self.refused if each.is_required and (each in unmet or each.name in untold)]
 
 
 def negotiate(
@@ -159,13 +168,25 @@ def negotiate(
     if (answer := try_out(best)).refusal is None:
         return Offer(best, answer)
     reasons = []
-    for count, choice, stated in product(partitions, (copies, BROKERS_CHOICE), _STATED):
-        request = NewTopic(count, choice, {name: best.configs[name] for name in stated})
+    small = _list_small_configs([*settings, _build_in_sync(copies)])
+    for count, choice, configs in product(partitions, (copies, BROKERS_CHOICE), small):
+        request = NewTopic(count, choice, configs)
         if (answer := try_out(request)).refusal is None:
             return _add_settings(try_out, Offer(request, answer), [*settings, _build_in_sync(answer.copies)])
         if (count, choice) == (best.partitions, best.copies):
             reasons.append(answer.refusal)
     return Offer(best, Answer("; ".join(dict.fromkeys(reasons))))
+
+
+def _list_small_configs(settings: Sequence[Setting]) -> list[dict[str, str]]:
+    """Return each group of ``_STATED`` with the best values, then with the second best ones, and so on."""
+    ranks = range(max(len(each.values) for each in settings))
+    choices = [{each.name: each.values[: rank + 1][-1] for each in settings} for rank in ranks]
+    small: list[dict[str, str]] = []
+    for values, names in product([*choices, choices[-1] | _LIMITED], _STATED):
+        if (configs := {name: values[name] for name in names if name in values}) not in small:
+            small.append(configs)
+    return small
 
 
 def _add_settings(try_out: Callable[[NewTopic], Answer], offer: Offer, settings: Iterable[Setting]) -> Offer:

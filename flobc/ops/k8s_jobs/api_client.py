@@ -80,8 +80,9 @@ class NamespaceClient:
         *,
         immutable: bool = True,
     ) -> None:
-        """Store a new object with the labels in LABELS (JSON). It outlives the release."""
-        labels = json.loads(os.environ["LABELS"])
+        """Store a new object with the release's labels. It outlives the release."""
+        labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
+        labels |= json.loads(os.environ["COMMON_LABELS"])
         body = {
             "apiVersion": "v1",
             "kind": "ConfigMap" if kind == "configmaps" else "Secret",

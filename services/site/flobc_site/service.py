@@ -128,7 +128,7 @@ class SiteService:
         self._policy_problem: str | None = None
         self._state = directory.load_state(self._keys.identity.public_key, federation)
         self._nodes = StudyNodes(directory, self._keys, kafka, self._runner, self._store)
-        self._connections = ConnectionMonitor(meter, list_certificate_files(kafka))
+        self.connections = ConnectionMonitor(meter, list_certificate_files(kafka))
         self._jobs = StudyJobs(directory, self._runner)
         self._outcomes = OutcomeFiles(directory.public / OUTCOMES, self._keys.identity)
         self._publisher = Publisher(AuditLog(directory.public / AUDIT_LOG), self._link)
@@ -488,7 +488,7 @@ class SiteService:
         elif self._presence.problem is not None:
             yield f"The site cannot exchange heartbeats, so it appears offline: {self._presence.problem}"
         yield from self._runner.list_refusals()
-        yield from self._connections.list_warnings()
+        yield from self.connections.list_warnings()
         if problem := find_unknown_consent(self._state, board):
             yield f"The site consents to nothing, because {problem}."
         elif has_forgotten(self._state, board):
@@ -592,7 +592,11 @@ def run_site(
         require_no_old_study(state, _read_decisions(inbox))
         newest = state.federation
         kafka = find_kafka_access(newest, keys.name, directory.root)
-        settings = kafka.build_kafka(f"site-{keys.name}")
+
+        def on_throttle(pause_s: float) -> None:  # the links connect only when they are started, after the service
+            service.connections.on_throttle(pause_s)
+
+        settings = replace(kafka.build_kafka(f"site-{keys.name}"), on_throttle=on_throttle)
         link = BoardLink(partial(open_board, settings, federation_id), federation)
         presence = PresenceLink(partial(open_heartbeats, settings, federation_id), keys.identity, newest)
         service = SiteService(directory, federation, kafka, (link, presence, runner, inbox), metrics)

@@ -44,6 +44,18 @@ def test_a_token_is_renewed_after_half_its_life_and_outlasts_an_outage(server: T
     assert server.issued == 3
 
 
+def test_a_refusal_counts_only_when_the_last_token_has_expired(server: TokenServer) -> None:
+    now_s = 0
+    provider = TokenProvider(reach(server), clock=lambda: now_s)
+    token = provider.get_token()
+    server.secret = "another"
+    now_s = 60
+    assert provider.get_token() == token
+    now_s = LIFETIME_S
+    with pytest.raises(UsageError, match="invalid_client"):
+        provider.get_token()
+
+
 def test_an_endpoint_that_is_away_is_tried_again() -> None:
     with pytest.raises(TransientError, match="does not answer"):
         fetch_token(TokenEndpoint(f"http://127.0.0.1:{find_free_port()}/token", CLIENT_ID, "secret"))

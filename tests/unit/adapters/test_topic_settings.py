@@ -74,6 +74,28 @@ def test_a_policy_may_insist_on_a_setting(name: str) -> None:
     assert [each.name for each in offer.refused] == ["flush.messages"]
 
 
+@pytest.mark.parametrize(
+    ("name", "least", "retention_s"), [("segment.bytes", 50 << 20, None), ("retention.ms", 3_600_000, 600)]
+)
+def test_a_policy_may_insist_on_a_minimum(name: str, least: int, retention_s: float | None) -> None:
+    offer = ask(lambda request: int(request.configs.get(name, 0)) >= least, retention_s=retention_s)
+    assert (offer.answer.refusal, offer.refused) == (None, {})
+    assert int(offer.request.configs[name]) < 2 * least
+
+
+def test_invalid_policy_that_insists_on_a_limited_retention_has_its_other_objections_named_too() -> None:
+    small = {"max.message.bytes": "1000"}
+    offer = ask(lambda request: int(request.configs.get("retention.ms", 0)) > 0, fixed(*small), **small)
+    assert [each.name for each in offer.list_missing()] == ["retention.ms", "max.message.bytes"]
+
+
+def test_invalid_retention_is_not_left_to_a_default_that_the_broker_does_not_tell() -> None:
+    """Kafka tells the settings of a new topic only to a user with the right DescribeConfigs."""
+    offer = ask(fixed("retention.ms", "compression.type"))
+    untold = replace(offer, answer=Answer(None, 3))
+    assert [each.name for each in untold.list_missing()] == ["retention.ms"]
+
+
 def test_a_policy_may_fix_copies_and_partitions() -> None:
     offer = ask(lambda request: (request.partitions, request.copies) == (6, 2), partitions=(8, BROKERS_CHOICE))
     assert (offer.answer.refusal, offer.request.configs["min.insync.replicas"]) == (None, "1")

@@ -191,12 +191,15 @@ def test_only_texts_among_the_extra_objects_are_templates() -> None:
     assert {"r1-first", "r1-second"} <= list_names(items, "ConfigMap")
 
 
-def test_extra_egress_is_allowed_to_every_pod_with_its_names() -> None:
+def test_extra_traffic_is_allowed_to_every_pod_with_the_names_that_it_needs() -> None:
     rule = load_values("platform")["networkPolicy"]["extraEgress"][0]
-    items = render(EVERY_ROLE | {"networkPolicy": EVERY_ROLE["networkPolicy"] | {"extraEgress": [rule]}})
+    proxies = {"from": [{"podSelector": {}}], "ports": [{"port": 4143}]}
+    extra = {"extraEgress": [rule], "extraIngress": [proxies]}
+    items = render(EVERY_ROLE | {"networkPolicy": EVERY_ROLE["networkPolicy"] | extra})
     for item in items:
         if item["kind"] == "NetworkPolicy":
             assert rule in item["spec"]["egress"], item["metadata"]["name"]
+            assert proxies in item["spec"]["ingress"], item["metadata"]["name"]
             assert any({"port": 53, "protocol": "UDP"} in each["ports"] for each in item["spec"]["egress"])
 
 
@@ -284,6 +287,38 @@ def test_the_token_of_a_service_account_replaces_all_secrets() -> None:
     assert (token["audience"], f"{mount['mountPath']}/{token['path']}") == ("kafka", told["FLOBC_KAFKA_TOKEN_FILE"])
 
 
+def test_the_token_endpoint_may_have_a_ca_of_its_own() -> None:
+    values = load_values("platform")
+    values["kafka"]["external"]["oauth"]["ca"] = {"existingSecret": "login-ca"}
+    assert read_secret_files(render(values), "approve")["FLOBC_KAFKA_TOKEN_CA"] == ("login-ca", "ca.crt")
+
+
+def test_a_site_mounts_its_own_token_for_kafka_and_never_hands_out_the_one_for_kubernetes() -> None:
+    def build_site(path: str) -> Item:
+        volume = {
+            "name": "token",
+            "projected": {"sources": [{"serviceAccountToken": {"audience": "kafka", "path": "token"}}]},
+        }
+        mounted = {"extraVolumes": [volume], "extraVolumeMounts": [{"name": "token", "mountPath": "/kafka"}]}
+        return mounted | {"extraEnv": [{"name": "FLOBC_KAFKA_TOKEN_FILE", "value": path}]}
+
+    site = build_site("/kafka/token")
+    pod = get_pod(render_site(site=site), "south-site")
+    assert (pod["volumes"][-1:], pod["containers"][0]["volumeMounts"][-1:]) == (
+        site["extraVolumes"],
+        site["extraVolumeMounts"],
+    )
+    with pytest.raises(helm.HelmError, match="every study's code would get"):
+        render_site(site=build_site("/var/run/secrets/kubernetes.io/serviceaccount/token"))
+
+
+def test_extra_objects_may_be_hooks_of_argo_cd_and_may_have_any_target() -> None:
+    notes = {"argocd.argoproj.io/hook": "PreSync", "argocd.argoproj.io/sync-wave": "-20"}
+    early = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "registry", "annotations": notes}}
+    other = {"apiVersion": "example.org/v1", "kind": "Probe", "metadata": {"name": "a"}, "spec": {"target": "ledger"}}
+    assert find(render({"image": {"pullSecrets": ["registry"]}, "extraObjects": [early, other]}), "Probe", "a")
+
+
 def list_needs(job: Item) -> set[tuple[str, str]]:
     """What must exist before the pod of a Job can start and connect, as kind and name."""
     pod = job["spec"]["template"]["spec"]
@@ -340,9 +375,9 @@ def test_the_example_of_a_secret_store_delivers_the_keys_before_the_genesis_job(
 
 
 def test_argo_cd_neither_prunes_nor_misses_what_jobs_store() -> None:
-    labels = json.loads(get_environment(get_pod(render_all("flobc"), "r1-flobc-genesis"))["LABELS"])
-    assert labels == {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": "r1"} | PLATFORM["commonLabels"]
-    stored = {"metadata": {"labels": labels, "annotations": KEEP}}
+    labels = get_environment(get_pod(render_all("flobc"), "r1-flobc-genesis"))["COMMON_LABELS"]
+    assert json.loads(labels) == PLATFORM["commonLabels"]
+    stored = {"metadata": {"annotations": KEEP}}
     assert (argo.is_pruned(stored), argo.is_out_of_sync(stored)) == (False, False)
     assert not argo.is_pruned(find(render_site(), "PersistentVolumeClaim", "south-site"))
 

@@ -67,6 +67,7 @@ def test_a_job_that_broke_off_goes_on_with_the_same_keys(published: Api) -> None
 def test_what_is_stored_is_kept_and_never_said(published: Api) -> None:
     mutable = [item["metadata"]["name"] for item in published.objects.values() if not item["immutable"]]
     assert mutable == [NAMES["VALIDATOR_KEYS"]], "an upgrade adds keys"
+    assert {item["metadata"]["labels"]["example.org/owner"] for item in published.objects.values()} == {"research"}
     kept = [item["metadata"]["annotations"]["helm.sh/resource-policy"] for item in published.objects.values()]
     assert kept == ["keep"] * len(NAMES)
     for kind in ("VALIDATOR_KEYS", "TRAINER_KEYS", "OPERATOR_KEY"):

@@ -117,6 +117,7 @@ WRONG: list[tuple[dict[str, str], str]] = [
     ({"KAFKA_TOPIC_PREFIX": "team a/"}, "FLOBC_KAFKA_TOPIC_PREFIX"),
     ({"KAFKA_TOKEN_FILE": "password"}, "FLOBC_KAFKA_TOKEN_FILE"),
     ({**SASL, "KAFKA_TOKEN_SCOPE": "kafka"}, "FLOBC_KAFKA_SASL_MECHANISM=OAUTHBEARER"),
+    ({**SASL, "KAFKA_TOKEN_CA": __file__}, "FLOBC_KAFKA_SASL_MECHANISM=OAUTHBEARER"),
     (OAUTH, "FLOBC_KAFKA_TOKEN_URL or FLOBC_KAFKA_TOKEN_FILE"),
     ({**GRANT, "KAFKA_TOKEN_FILE": "password"}, "remove one of the two"),
     ({**GRANT, "KAFKA_USER": ""}, "FLOBC_KAFKA_USER"),
