@@ -267,10 +267,11 @@ def test_an_upgrade_first_checks_the_site_s_state_with_the_new_image() -> None:
     """STUDY-16."""
     assert not list_names(render_site(), "Job"), "a tool that only renders would run it without a claim"
     files = load_site_chart().render(VALUES | {"image": {"tag": "next"}}, name="south", is_upgrade=True)
-    job = yaml.safe_load(files["flobc-site/templates/upgrade-check.yaml"])
+    account, job = yaml.safe_load_all(files["flobc-site/templates/upgrade-check.yaml"])
     pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate").validate(job, "1.29", strict=True)
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
     pod = job["spec"]["template"]["spec"]
+    assert pod["serviceAccountName"] == account["metadata"]["name"]
     (container,) = pod["containers"]
     assert container["image"] == "flobc-site:next"
     assert find_spec(container["command"][-1])
