@@ -1,5 +1,5 @@
 # What the published Dockerfiles say about the images that FLoBC uses and does not build.
-# tests/unit/charts/test_images.py checks the charts' pods against this table, and the test node's stand-ins are built
+# tests/unit/charts/test_pod_images.py checks the charts' pods against this table, and the test node's stand-ins are built
 # from it. `make e2e-kind` compares it with the real images. To change a tag, read its Dockerfile and update the entry.
 #
 # user, entrypoint, command, workdir, volumes   as `docker image inspect` shows them

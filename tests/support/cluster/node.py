@@ -112,6 +112,7 @@ class Node:
                 _succeeds(["iptables", "-t", "mangle", action, chain])
         _succeeds(["ip", "link", "delete", "flobc-pods"])
         _succeeds(["ip", "addr", "delete", f"{ADDRESS}/32", "dev", "lo"])
+        self.kubeconfig.unlink(missing_ok=True)  # its address is no longer this machine's
         for folder in ("etcd", "kubelet", "volumes"):  # a next node begins empty; its images are already there
             shutil.rmtree(self.root / folder, ignore_errors=True)
 
