@@ -31,6 +31,7 @@ import subprocess
 import tempfile
 import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -178,7 +179,12 @@ def build() -> None:
     installer.install("installing the packages that FLoBC needs", "--require-hashes", "-r", USER_LOCK)
     installer.install_torch()
     installer.install("installing flobc itself", "--no-build-isolation", "--editable", ".")
-    run_step("checking that everything imports", PYTHON, "-c", "import flobc, numba, sklearn, torch")
+    # On a second core, a tiny run compiles the kernels that the first round of any run would otherwise wait for.
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor() as pool:
+        run = ("run", "--task", "synthetic:parameters=64", "--rounds", "1", "--dir", f"{folder}/run")
+        compiling = pool.submit(run_step, "compiling FLoBC's kernels", PYTHON, "-m", "flobc.cli.main", *run)
+        run_step("checking that torch imports", PYTHON, "-c", "import sklearn, torch")
+        compiling.result()
 
 
 def replace(digest: str) -> None:
