@@ -35,7 +35,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: >-
           sudo apt-get update && sudo apt-get install -y etcd-server containernetworking-plugins conntrack debootstrap
-          docker-registry
+          docker-registry redis-server
       - run: sudo env "PATH=$PATH" make cluster-tools release-check PARTS=e2e-cluster
       - if: failure()
         run: find build -name '*.log' -exec tail -v -n 200 {} +
