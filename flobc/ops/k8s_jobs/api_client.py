@@ -82,7 +82,7 @@ class NamespaceClient:
     ) -> None:
         """Store a new object with the release's labels. It outlives the release."""
         labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
-        labels |= json.loads(os.environ["COMMON_LABELS"])
+        labels |= json.loads(os.environ.get("COMMON_LABELS", "{}"))
         body = {
             "apiVersion": "v1",
             "kind": "ConfigMap" if kind == "configmaps" else "Secret",
