@@ -364,13 +364,14 @@ data: {server.properties: 'process.roles=broker,controller
 
     ', start.sh: "set -eu\nhost=flobc-kafka-$FLOBC_INDEX.flobc-kafka.flobc.svc\n{\n    cat /config/server.properties\n   \
     \ echo \"node.id=$((FLOBC_INDEX + 1))\"\n    echo \"advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://localhost:9093\"\
-    \n} >/tmp/server.properties\nif [ ! -e /kafka/data/meta.properties ]; then\n    echo 1 >/kafka/replicas\n    java -XX:TieredStopAtLevel=1\
-    \ -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format --standalone --ignore-formatted \\\n        -t 0f60d3123e878cc93c536A\
-    \ -c /tmp/server.properties\nfi\n# Volumes outlive a release. With another number of brokers, this one would form a second\
-    \ Kafka beside the others.\nreplicas=$(cat /kafka/replicas 2>/dev/null || echo 1)\nif [ \"$replicas\" != 1 ]; then\n \
-    \   echo \"This volume belongs to a Kafka with kafka.bundled.replicas=$replicas; restore that value.\" >&2\n    exit 2\n\
-    fi\nexec java -Xms320m -Xmx320m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties\
-    \ \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties\n"}
+    \n} >/tmp/server.properties\nif [ ! -e /kafka/data/meta.properties ]; then\n    # Under the chart 1.0.0, the runtime left\
+    \ an empty folder of root here, as the mount point of the image's volume.\n    rmdir /kafka/data 2>/dev/null || true\n\
+    \    echo 1 >/kafka/replicas\n    java -XX:TieredStopAtLevel=1 -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format\
+    \ --standalone --ignore-formatted \\\n        -t 0f60d3123e878cc93c536A -c /tmp/server.properties\nfi\n# Volumes outlive\
+    \ a release. With another number of brokers, this one would form a second Kafka beside the others.\nreplicas=$(cat /kafka/replicas\
+    \ 2>/dev/null || echo 1)\nif [ \"$replicas\" != 1 ]; then\n    echo \"This volume belongs to a Kafka with kafka.bundled.replicas=$replicas;\
+    \ restore that value.\" >&2\n    exit 2\nfi\nexec java -Xms320m -Xmx320m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError\
+    \ \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties\n"}
 ---
 apiVersion: v1
 kind: Service

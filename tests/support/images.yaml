@@ -53,7 +53,7 @@ kafka:
     /var/lib/kafka/data: "1000:0 775"
   # Java unpacks the native libraries of Kafka's compression codecs in /tmp.
   writes: [log.dirs, /tmp]
-  programs: [java, bash, cat, ls, mkdir, readlink, sleep, stat]
+  programs: [java, bash, cat, ls, mkdir, readlink, rmdir, sleep, stat]
   busybox: [awk, find, grep, sed, tar]
 prometheus:
   image: prom/prometheus:v3.5.0

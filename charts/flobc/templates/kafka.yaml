@@ -61,6 +61,8 @@ data:
         echo "advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://{{ ternary "$host" "localhost" $isReplicated }}:9093"
     } >/tmp/server.properties
     if [ ! -e /kafka/data/meta.properties ]; then
+        # Under the chart 1.0.0, the runtime left an empty folder of root here, as the mount point of the image's volume.
+        rmdir /kafka/data 2>/dev/null || true
         echo {{ $replicas }} >/kafka/replicas
         java -XX:TieredStopAtLevel=1 -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format {{ if not $isReplicated }}--standalone {{ end }}--ignore-formatted \
             -t {{ $cluster }} -c /tmp/server.properties
