@@ -25,6 +25,7 @@ MAX_MEGABYTES = 300
 PACKAGE_DATA = Path("flobc/package_data")
 NOT_SHIPPED = (".png", ".svg", ".csv", ".json")
 """Of docs/: pictures, and the measurements behind them."""
+DECISIONS = Path("docs/development/adr")
 WITHOUT_EXTRAS = (
     "flobc docs first-steps verify",
     "flobc init --example numpy-task",
@@ -66,7 +67,7 @@ def check_files(wheel: Path) -> None:
             expected.add(path)
         elif top == "services" and len(path.parts) > 3:
             expected.add(Path(*path.parts[2:]))
-        elif top in ("examples", "spec") or (top == "docs" and path.suffix not in NOT_SHIPPED):
+        elif top in ("examples", "spec") or (top == "docs" and _is_shipped(path)):
             expected.add(PACKAGE_DATA / path)
     with zipfile.ZipFile(wheel) as archive:
         actual = {Path(name) for name in archive.namelist() if ".dist-info/" not in name}
@@ -74,6 +75,10 @@ def check_files(wheel: Path) -> None:
         if paths:
             names = ", ".join(sorted(map(str, paths)))
             raise StepError(f"It {fault} {names}; correct [tool.setuptools] in pyproject.toml.")
+
+
+def _is_shipped(page: Path) -> bool:
+    return page.suffix not in NOT_SHIPPED and page.parent != DECISIONS
 
 
 def install(wheel: Path, venv: Path, versions: Path) -> None:
