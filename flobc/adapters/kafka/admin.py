@@ -142,10 +142,16 @@ def describe_replication(settings: KafkaSettings, name: str) -> Replication:
     topic = settings.get_topic(name)
     with _asking(settings, f"describe the topic {topic}") as admin:
         partitions = admin.describe_topics([topic])[0]["partitions"]
+        if not partitions:
+            raise TransientError(
+                f"Kafka at {settings.address} tells no settings of {topic}, because a broker does not know the topic "
+                "yet; trying again.",
+                _MISSING_TOPIC_DELAY_S,
+            )
         min_in_sync = _read_configs(admin, topic).get("min.insync.replicas")
         return Replication(
             len(admin.describe_cluster()["brokers"]),
-            min((len(item["replica_nodes"]) for item in partitions), default=0),
+            min(len(item["replica_nodes"]) for item in partitions),
             None if min_in_sync is None else int(min_in_sync),
             {item["partition_index"]: len(item["isr_nodes"]) if item["leader_id"] >= 0 else 0 for item in partitions},
         )
