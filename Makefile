@@ -86,7 +86,7 @@ $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 
 # The list of allowed skips is empty: this environment exists so that these tests run.
 test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
-	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/frameworks/test_flower.py $(ARGS)
+	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/learning/frameworks/test_flower.py $(ARGS)
 
 test-gpu: $(READY) ## the tests that need a GPU; VENV=DIR names an environment whose torch has CUDA
 	@$(BIN)/python -c "import sys, torch; torch.cuda.is_available() or sys.exit('The torch of $(VENV) finds no GPU; name an environment with CUDA: make test-gpu VENV=DIR')"

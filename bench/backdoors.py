@@ -14,9 +14,9 @@ from dataclasses import dataclass
 import numpy as np
 
 from flobc import RunResult, Vector, run
-from flobc.attacks.poisoning import Backdoor
+from flobc.learning.tasks.fashion_variants import rotated, small
 from flobc.preparation.data_shards import build_shards
-from flobc.tasks.fashion_variants import rotated, small
+from flobc.research.attacks.poisoning import Backdoor
 
 WHITE = 2.23
 SEEDS = (31, 32, 33)

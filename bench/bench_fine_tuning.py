@@ -19,11 +19,11 @@ from pathlib import Path
 from bench.bench_services import follow, running_system
 from bench.system_usage import count_bytes
 from examples.language_model import build_gpt2, load_texts, task
-from flobc.frameworks.huggingface import build_hugging_face_task
+from flobc.learning.frameworks.huggingface import build_hugging_face_task
+from flobc.learning.task_api.model_spec import build_layout, build_model_spec
+from flobc.learning.task_api.task import DataSource, Splits, Task
 from flobc.numerics.codecs.chunking import chunk_bounds, count_chunk_bytes
 from flobc.numerics.codecs.registry import get_codec
-from flobc.task_api.model_spec import build_layout, build_model_spec
-from flobc.task_api.task import DataSource, Splits, Task
 
 CODEC = "int16"
 CHUNK_SIZE = 131_072

@@ -21,10 +21,10 @@ from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc import RunSettings, api
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.host.process_memory import keep_freed_memory
+from flobc.learning.task_api import model_digest
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics.aggregation import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
-from flobc.task_api import model_digest
 
 TRAINERS = 10
 VALIDATORS = 4

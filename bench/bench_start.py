@@ -22,7 +22,7 @@ times = [time.process_time()]
 from flobc.cli.main import main, spare_collector
 spare_collector()
 import flobc.cli.run_execution
-from flobc.simulation.runner import Recorder, SimulationEngine
+from flobc.research.simulation.runner import Recorder, SimulationEngine
 times.append(time.process_time())
 import torch
 times.append(time.process_time())

@@ -134,7 +134,7 @@ def run_flobc(arguments: list[str], stages: dict[str, float]) -> None:
     from flobc.host.process_memory import collecting_rarely
 
     with collecting_rarely():  # as when the command imports it
-        from flobc.tasks.chat_tuning import ChatTask
+        from flobc.learning.tasks.chat_tuning import ChatTask
 
     methods = {"train": "trainers", "evaluate": "validators", "evaluate_with_metric": "validators", "measure": "tests"}
     for name, stage in methods.items():

@@ -19,18 +19,18 @@ import numpy as np
 from scipy.stats import spearmanr
 
 from flobc import RunSettings, run
+from flobc.chain.machine_info import describe_machine
 from flobc.chain.model_replay import ModelReplay
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.learning.task_api.calls import evaluate_many
+from flobc.learning.task_api.task import Examples, Vector
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.codecs.chunking import decode_update
 from flobc.preparation.data_shards import build_shards
 from flobc.protocol.blocks import FACTOR_ONE, Block
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.report.machine_info import describe_machine
-from flobc.simulation.run_result import RunResult
-from flobc.task_api.calls import evaluate_many
-from flobc.task_api.task import Examples, Vector
+from flobc.research.simulation.run_result import RunResult
 
 PARTITIONS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")

@@ -39,7 +39,7 @@ import os, sys, time
 sys.path.append(os.environ['{PACKAGES}'])
 from flobc.cli.main import main, spare_collector
 spare_collector()
-from flobc.simulation.engine import SimulationEngine
+from flobc.research.simulation.engine import SimulationEngine
 times, run = [time.monotonic()], SimulationEngine.run
 def run_timed(*arguments):
     times.append(time.monotonic())

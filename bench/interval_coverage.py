@@ -9,10 +9,10 @@ from collections import defaultdict
 import numpy as np
 from scipy import special
 
-from flobc.results.estimators import compute_auc
-from flobc.results.performance import resample, summarise_resamples
-from flobc.results.pooling import LOGIT, compute_interval, fit_random_effects
-from flobc.results.summary import build_pooled_line
+from flobc.studies.results.estimators import compute_auc
+from flobc.studies.results.performance import resample, summarise_resamples
+from flobc.studies.results.pooling import LOGIT, compute_interval, fit_random_effects
+from flobc.studies.results.summary import build_pooled_line
 from flobc.text.formatting import build_table
 from tests.support.simulated_patients import KINDS, SITES, draw_performance
 

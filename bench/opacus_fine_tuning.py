@@ -19,11 +19,11 @@ from opacus.utils.batch_memory_manager import BatchMemoryManager
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-from flobc.data.task_uri import parse_data_name
+from flobc.learning.data.task_uri import parse_data_name
+from flobc.learning.task_api.task import Examples
+from flobc.learning.tasks.own_data import DataTask, build_module
+from flobc.learning.tasks.pretrained import PretrainedModel
 from flobc.preparation.data_shards import find_source
-from flobc.task_api.task import Examples
-from flobc.tasks.own_data import DataTask, build_module
-from flobc.tasks.pretrained import PretrainedModel
 
 DELTA = 1e-5
 BATCH = 128

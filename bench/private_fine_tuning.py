@@ -26,7 +26,7 @@ from bench.machine import format_machine, get_machine
 from bench.peer import ensure_environment
 from bench.virtual_trainers import PACKAGES
 from examples.tutorial_data import SECTIONS, read_sections, write_table
-from flobc.data.task_uri import TEXT_MODEL, TaskUri
+from flobc.learning.data.task_uri import TEXT_MODEL, TaskUri
 
 ROOT = Path(__file__).resolve().parents[1]
 COLUMNS = ("text", "section")

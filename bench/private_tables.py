@@ -23,10 +23,10 @@ from bench.peer import ensure_environment
 from bench.private_fine_tuning import measure
 from examples.tutorial_data import write_table
 from flobc import run
-from flobc.data.loader import DataOptions, load_own
-from flobc.data.task_uri import TaskUri
+from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.tasks import get_task
 from flobc.preparation.data_shards import find_source
-from flobc.tasks import get_task
 
 PUBLIC_SHARE = 1 / 6
 CHAINS = {

@@ -15,9 +15,9 @@ from functools import partial
 from bench import bench_round
 from bench.peer import BENCH_FOLDER, ensure_environment
 from flobc import api
+from flobc.chain.machine_info import describe_machine
 from flobc.host.process_memory import keep_freed_memory
 from flobc.protocol.encoding import encode
-from flobc.report.machine_info import describe_machine
 
 FLOWER_ROUNDS = 4
 FLOWER_WARM_UP = 2

@@ -10,8 +10,8 @@ import torch
 from torch import Tensor, nn
 
 from flobc import TorchTask, get_task
-from flobc.frameworks.huggingface import ADAPTER_TUNING
-from flobc.tasks.simulated_sites import SimulatedSites, SiteOptions
+from flobc.learning.frameworks.huggingface import ADAPTER_TUNING
+from flobc.learning.tasks.simulated_sites import SimulatedSites, SiteOptions
 
 _RANK = 8
 

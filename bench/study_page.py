@@ -19,8 +19,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from flobc.chain.machine_info import describe_machine
 from flobc.ops.local.kafka import start_kafka
-from flobc.report.machine_info import describe_machine
 from tests.support.running_sites import PATIENCE_S, ROOT, find_free_ports
 
 SITES = ("north", "south", "east", "west")

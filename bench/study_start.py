@@ -18,8 +18,8 @@ from pathlib import Path
 
 from flobc.adapters.grpc import LedgerClient
 from flobc.chain.local_system_directory import load_plan
+from flobc.chain.machine_info import describe_machine
 from flobc.ops.local.kafka import start_kafka
-from flobc.report.machine_info import describe_machine
 from tests.support.running_sites import RunningSites, find_free_ports, running_sites
 
 SITES = ("east", "north", "south", "west")

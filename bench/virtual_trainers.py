@@ -32,9 +32,9 @@ def open_simulation(trainers: int) -> tuple[Any, Any, list[Any]]:
         sys.path.append(packages)
     import torch  # noqa: PLC0415  importable only with the path above
 
-    from flobc.data.partitioning import assign_indices, parse_scheme  # noqa: PLC0415
-    from flobc.task_api.task import DataSource  # noqa: PLC0415
-    from flobc.tasks import get_task  # noqa: PLC0415
+    from flobc.learning.data.partitioning import assign_indices, parse_scheme  # noqa: PLC0415
+    from flobc.learning.task_api.task import DataSource  # noqa: PLC0415
+    from flobc.learning.tasks import get_task  # noqa: PLC0415
 
     torch.set_num_threads(1)
     task = get_task(TASK)

@@ -6,7 +6,7 @@ It needs the extra ``huggingface``, but downloads no model or data. The model ha
 million parameters) and random weights. Its texts are sequences of numbers.
 
 To use a real model, give its name or folder instead of ``build_gpt2``. Convert your texts to tokens with
-:func:`flobc.frameworks.huggingface.tokenize`.
+:func:`flobc.learning.frameworks.huggingface.tokenize`.
 """
 
 from dataclasses import replace
@@ -17,7 +17,7 @@ from torch import nn
 from transformers import GPT2Config, GPT2LMHeadModel
 
 from flobc import DataSource, Examples, Splits
-from flobc.frameworks.huggingface import FINE_TUNING, build_hugging_face_task
+from flobc.learning.frameworks.huggingface import FINE_TUNING, build_hugging_face_task
 
 LENGTH = 16
 TOKENS = 500

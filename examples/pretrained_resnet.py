@@ -9,7 +9,7 @@ import timm
 from torch import nn
 
 from flobc import DataSource, Splits, TorchTask, TrainSettings
-from flobc.tasks.image_classification import load_images
+from flobc.learning.tasks.image_classification import load_images
 
 
 def build_model() -> nn.Module:

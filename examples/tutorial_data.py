@@ -22,8 +22,8 @@ import numpy as np
 from PIL import Image
 
 from flobc.config.directories import get_data_directory
-from flobc.data.mnist_files import read_idx_bytes, require_image_set
 from flobc.errors import DataError
+from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
 
 HOSPITALS = ("Hvidovre", "London", "Copenhagen", "Barcelona", "Munich", "Lyon")
 MEASUREMENTS = {

@@ -14,29 +14,19 @@ from flobc.version import __version__
 
 if TYPE_CHECKING:
     from flobc.api import run, simulate, verify
-    from flobc.attacks.byzantine_validators import FalseVotes, ValidatorAttack
-    from flobc.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
-    from flobc.attacks.search_space import SearchRange
     from flobc.chain.verification import VerifyReport
     from flobc.config.run_settings import RunSettings
-    from flobc.data.partitioning import split_three_ways
-    from flobc.data.party_files import read_examples
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError, VersionError
-    from flobc.experiments.attack_search.search import AttackSearchResult, search_attacks
-    from flobc.experiments.rule_check import RuleCheck, check_rule
-    from flobc.frameworks.pytorch.dataset_adapters import collect_examples
-    from flobc.frameworks.pytorch.objectives import Objective
-    from flobc.frameworks.pytorch.personalized_task import PersonalizedTask
-    from flobc.frameworks.pytorch.running_statistics import freeze_statistics
-    from flobc.frameworks.pytorch.task import TorchTask
-    from flobc.frameworks.script.federate import federate
-    from flobc.privacy.secret_seed import get_public_seed
-    from flobc.protocol.chain_metric import ChainMetric
-    from flobc.protocol.sync_schemes import RoundView
-    from flobc.protocol.trust import Scored
-    from flobc.simulation.run_result import RunResult
-    from flobc.simulation.simulate import SimulationResult
-    from flobc.task_api.capabilities import (
+    from flobc.learning.data.partitioning import split_three_ways
+    from flobc.learning.data.party_files import read_examples
+    from flobc.learning.frameworks.pytorch.dataset_adapters import collect_examples
+    from flobc.learning.frameworks.pytorch.objectives import Objective
+    from flobc.learning.frameworks.pytorch.personalized_task import PersonalizedTask
+    from flobc.learning.frameworks.pytorch.running_statistics import freeze_statistics
+    from flobc.learning.frameworks.pytorch.task import TorchTask
+    from flobc.learning.frameworks.script.federate import federate
+    from flobc.learning.privacy.secret_seed import get_public_seed
+    from flobc.learning.task_api.capabilities import (
         AdvisingTask,
         BatchedTask,
         ChainMetricTask,
@@ -64,7 +54,7 @@ if TYPE_CHECKING:
         Trigger,
         TriggerTask,
     )
-    from flobc.task_api.task import (
+    from flobc.learning.task_api.task import (
         DatasetExamples,
         DataSource,
         Evaluation,
@@ -76,8 +66,18 @@ if TYPE_CHECKING:
         TrainResult,
         Vector,
     )
-    from flobc.task_api.train_settings import TrainSettings
-    from flobc.tasks.registry import get_task
+    from flobc.learning.task_api.train_settings import TrainSettings
+    from flobc.learning.tasks.registry import get_task
+    from flobc.protocol.chain_metric import ChainMetric
+    from flobc.protocol.sync_schemes import RoundView
+    from flobc.protocol.trust import Scored
+    from flobc.research.attacks.byzantine_validators import FalseVotes, ValidatorAttack
+    from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
+    from flobc.research.attacks.search_space import SearchRange
+    from flobc.research.experiments.attack_search.search import AttackSearchResult, search_attacks
+    from flobc.research.experiments.rule_check import RuleCheck, check_rule
+    from flobc.research.simulation.run_result import RunResult
+    from flobc.research.simulation.simulate import SimulationResult
 
 __all__ = [
     "AdvisingTask",

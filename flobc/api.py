@@ -21,13 +21,13 @@ from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras
+from flobc.learning.task_api.task import Task
+from flobc.learning.user_code import plugins
 from flobc.preparation.resolve import resolve
-from flobc.simulation.run_result import Callback, RunResult
-from flobc.simulation.runner import run_chain
-from flobc.simulation.scenario_loader import load_simulation, read_simulation
-from flobc.simulation.simulate import SimulationResult, run_simulation
-from flobc.task_api.task import Task
-from flobc.user_code import plugins
+from flobc.research.simulation.run_result import Callback, RunResult
+from flobc.research.simulation.runner import run_chain
+from flobc.research.simulation.scenario_loader import load_simulation, read_simulation
+from flobc.research.simulation.simulate import SimulationResult, run_simulation
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings

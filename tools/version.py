@@ -14,11 +14,11 @@ from pathlib import Path
 
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
-from flobc.protocol.layouts import describe_layouts
+from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.releases import LAYOUTS, RELEASES
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION, RELEASE
-from flobc.studies.records import Proposal
+from flobc.study_proof.records import Proposal
 from flobc.version import __version__
 from tools.generated import ROOT
 

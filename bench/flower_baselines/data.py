@@ -10,7 +10,7 @@ import numpy as np
 from datasets import ClassLabel, Dataset, Features, Image, disable_progress_bars
 from PIL import Image as Picture
 
-from flobc.data.mnist_files import read_idx_bytes, require_image_set
+from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
 
 FEDBN_PARTS = 10
 

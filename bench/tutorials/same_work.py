@@ -11,14 +11,14 @@ import torch
 
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.data.csv_tables import join_tables
-from flobc.data.image_folder import list_folder
-from flobc.data.loader import divide, list_files
-from flobc.data.parquet_and_arrow import read_any_table
-from flobc.data.partitioning import assign_indices, parse_scheme
-from flobc.data.table_encoding import TableEncoding, recognise_label
-from flobc.data.task_uri import parse_data_name
-from flobc.frameworks.pytorch.batches import iterate_batches
+from flobc.learning.data.csv_tables import join_tables
+from flobc.learning.data.image_folder import list_folder
+from flobc.learning.data.loader import divide, list_files
+from flobc.learning.data.parquet_and_arrow import read_any_table
+from flobc.learning.data.partitioning import assign_indices, parse_scheme
+from flobc.learning.data.table_encoding import TableEncoding, recognise_label
+from flobc.learning.data.task_uri import parse_data_name
+from flobc.learning.frameworks.pytorch.batches import iterate_batches
 
 
 def divide_data(settings: ResolvedSettings) -> dict[str, list]:

@@ -22,10 +22,10 @@ from bench.run import BenchError
 from bench.wide_area.network import HUB, Link, Network, open_network
 from bench.wide_area.system import FOLDER, ROOT, Chain, open_system
 from bench.wide_area.tasks import fashion_training as training
-from flobc.data.mnist_files import read_idx_bytes, require_image_set
+from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
+from flobc.learning.task_api.task import Examples
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import deal_examples
-from flobc.task_api.task import Examples
 
 TRAINERS = 10
 PARTITION = "dirichlet:0.5"

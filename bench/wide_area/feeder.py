@@ -14,6 +14,7 @@ from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.run_directory import load_genesis_file
+from flobc.learning.task_api.task import Vector
 from flobc.node.chain_followers import Environment, LightFollower
 from flobc.node.payload_transfer import build_records
 from flobc.node.seeds import Durations
@@ -23,7 +24,6 @@ from flobc.ports.stores import Payload
 from flobc.runtime.event_loop import EventLoop, open_updates
 from flobc.runtime.main import run_service
 from flobc.runtime.settings import TrainerSettings, split_addresses
-from flobc.task_api.task import Vector
 from flobc_trainer.task_setup import build_engine, build_learning, load_task
 
 

@@ -10,7 +10,7 @@ notes:
     fedavg: every well-formed update is accepted and weighted by its examples.
   - >
     The attacks copycat, free_rider, alie, ipm and min_max know the honest updates from the same base. Their formulas and
-    sources are in flobc/attacks/.
+    sources are in flobc/research/attacks/.
   - >
     The success of a backdoor is measured on test digits of all classes but the target class, after the mark was added. It is
     the share of them that the last model assigns to the target class. A backdoor hardly lowers the accuracy, so a high

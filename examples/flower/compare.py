@@ -26,11 +26,11 @@ from flwr.supercore.object_ref import load_app
 from flwr.supercore.run import Run
 
 import flobc
-from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.task_api.task import DataSource
+from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
 from flobc.report.confidence_intervals import estimate_mean
-from flobc.task_api.task import DataSource
-from flobc.tasks import get_task
 
 
 class LocalGrid(Grid):

@@ -10,7 +10,7 @@ from pathlib import Path
 from peft import LoraConfig
 
 from flobc import DataSource, Examples, Splits
-from flobc.frameworks.huggingface import FINE_TUNING, build_hugging_face_task, tokenize
+from flobc.learning.frameworks.huggingface import FINE_TUNING, build_hugging_face_task, tokenize
 
 MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TEAMS = ("billing", "delivery", "login")

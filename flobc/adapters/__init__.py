@@ -1,1 +1,1 @@
-"""Adapters: one folder per outside system. Each adapter implements ports, and no adapter imports another one."""
+"""Implements the ports, one folder per outside system. An adapter knows the ports and no other adapter."""

@@ -16,7 +16,7 @@ from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.messages import Seal, UpdateHeader
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 
 V = TypeVar("V")

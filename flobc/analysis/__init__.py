@@ -1,1 +1,1 @@
-"""What a chain means for its members: contributions, absences, lasting problems, and results at each site."""
+"""Finds contributions, absences, problems and per-site results in a chain. It knows chains, but no studies."""

@@ -1,1 +1,1 @@
-"""Create, read, follow, verify, export and rebuild chains, wherever they are stored."""
+"""Reads, verifies, exports and rebuilds a stored chain. It knows nodes and adapters, but needs no torch."""

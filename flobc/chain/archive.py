@@ -43,7 +43,7 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import list_public_vectors
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, TransientError, VerificationError, VersionError
+from flobc.learning.task_api.model_digest import compute_encoded_digest
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.protocol.blocks import BLOCK_VERSION, Block, find_body_defect
 from flobc.protocol.consensus.state import (
@@ -21,7 +22,6 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, ModelSpec
 from flobc.protocol.roles.light_client import LightClient
-from flobc.task_api.model_digest import compute_encoded_digest
 
 RETRY_S = 0.5
 

@@ -35,6 +35,7 @@ from flobc.chain.readers.export import (
 )
 from flobc.chain.round_observers import Progress
 from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.best_model import choose_best
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -42,7 +43,6 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.optimizer_access import list_public_vectors
 from flobc.protocol.versions import describe_format
-from flobc.task_api.model_digest import compute_model_digest
 
 
 def require_free(out: Path, force: bool) -> None:

@@ -23,7 +23,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 MARKER = "system.json"
 CHECKPOINT = "checkpoint"

@@ -21,6 +21,9 @@ from dataclasses import dataclass
 
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.errors import DataError, FlobcError, PayloadFault, TransientError
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import ModelSource
 from flobc.ports.stores import ModelEntry
 from flobc.ports.telemetry import get_current_trace, within
@@ -28,9 +31,6 @@ from flobc.protocol.best_model import choose_best
 from flobc.protocol.blocks import CertifiedHeader, Header
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_spec import build_step_coding
-from flobc.task_api.task import Vector
 
 SHORTEST_INTERVAL = 16
 """A ledger can compute the models of at least so many blocks, unless its store is full."""

@@ -6,6 +6,7 @@ from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.block_checks import damage_breaks, require_model_digest
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
+from flobc.learning.task_api.task import Vector
 from flobc.node.aggregation import Sources, UpdateEngine, is_complete
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.round_results import build_unchanged_result, get_inputs, get_optimizer_state
@@ -25,7 +26,6 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.messages import RoundResult, UpdateHeader, compute_update_id, verify_header
 from flobc.protocol.roles.light_client import Certificate, LightClient
-from flobc.task_api.task import Vector
 
 
 def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:

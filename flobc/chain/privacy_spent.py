@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from flobc.chain.readers import ChainReader
-from flobc.privacy.accountant import get_epsilon
+from flobc.learning.privacy.accountant import get_epsilon
 from flobc.protocol.consensus.state import ChainState
 
 

@@ -25,6 +25,7 @@ from flobc.chain.readers.remote_ledgers import open_kafka_log
 from flobc.chain.round_observers import Progress
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.protocol.best_model import BestModel, choose_best
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import decode_state
@@ -34,7 +35,6 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.roles.optimizer_access import list_public_vectors
-from flobc.task_api.model_digest import compute_model_digest
 
 logger = logging.getLogger(__name__)
 

@@ -12,6 +12,13 @@ from flobc.adapters.filesystem.atomic_files import read_regular, write_atomicall
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.influence_bounds import describe_influence
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
+from flobc.learning.task_api.train_settings import (
+    TrainSettings,
+    decode_budget,
+    decode_train_settings,
+    encode_train_settings,
+    list_train_settings,
+)
 from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.topics import Topic
 from flobc.protocol.configuration import Configuration, Plan
@@ -29,13 +36,6 @@ from flobc.protocol.params import (
     omit_agreements,
     set_known_to_differ,
     set_sizes,
-)
-from flobc.task_api.train_settings import (
-    TrainSettings,
-    decode_budget,
-    decode_train_settings,
-    encode_train_settings,
-    list_train_settings,
 )
 
 ACKNOWLEDGED_S = 60.0

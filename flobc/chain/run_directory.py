@@ -38,6 +38,7 @@ from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, 
 from flobc.chain.round_observers import TestReport
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
+from flobc.learning.task_api.train_settings import TrainSettings, list_train_settings
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
@@ -45,7 +46,6 @@ from flobc.protocol.genesis import Genesis, decode_genesis, validate_recorded_ge
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, omit_agreements
 from flobc.protocol.versions import describe_format, find_release, omit_format, read_format
-from flobc.task_api.train_settings import TrainSettings, list_train_settings
 
 MARKER = "settings.json"
 _FORMAT = "flobc-run"

@@ -39,7 +39,7 @@ from flobc.protocol.roles.light_client import LightClient
 
 if TYPE_CHECKING:
     from flobc.chain.model_replay import ModelReplay
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 
 @dataclass(frozen=True)

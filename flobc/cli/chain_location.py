@@ -22,9 +22,9 @@ from flobc.cli.run_directories import find_newest_run
 from flobc.cli.shared_options import ANY_PATH, FILE, PATH
 from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
+from flobc.learning.user_code.plugins import allow_rules
 from flobc.model_export.folder import CHAIN, FOLDS, is_study_folder
 from flobc.protocol.genesis import Genesis
-from flobc.user_code.plugins import allow_rules
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
@@ -171,10 +171,10 @@ class ChainLocation:
         """Return what the open chain's study, or the folder around it, says about it. **Raises** FlobcError."""
         file = self._find_study_chain() or self.path
         if file is not None and file.name == CHAIN and is_study_folder(file.parent):
-            from flobc.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
+            from flobc.studies.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
 
             return read_export_annotations(file.parent, reader.genesis)
-        from flobc.studies.chain_study import read_annotations  # noqa: PLC0415 - as above
+        from flobc.study_proof.chain_study import read_annotations  # noqa: PLC0415 - as above
 
         return read_annotations(reader, self.path)
 

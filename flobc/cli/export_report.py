@@ -8,9 +8,9 @@ from typing import Any
 from flobc.chain.update_readers import describe_readers
 from flobc.cli.model_report import describe_study, show_study, show_writer
 from flobc.protocol.versions import describe_protocol, is_current
-from flobc.site.study_export import ExportReport
-from flobc.site.study_results import Delivery, describe_absence
-from flobc.studies.recomputing import describe_recomputed
+from flobc.studies.rules.recomputing import describe_recomputed
+from flobc.studies.site.study_export import ExportReport
+from flobc.studies.site.study_results import Delivery, describe_absence
 
 
 def describe_export(report: ExportReport) -> dict[str, Any]:

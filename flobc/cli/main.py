@@ -42,8 +42,8 @@ from flobc.errors import (
     find_own_code,
 )
 from flobc.extras import explaining_missing_extras
+from flobc.learning.user_code.plugins import ALLOW_VARIABLE, allow_rules
 from flobc.text.formatting import show_text
-from flobc.user_code.plugins import ALLOW_VARIABLE, allow_rules
 
 EXIT_USAGE = 2
 EXIT_VERIFICATION = 3

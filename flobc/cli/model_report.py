@@ -19,7 +19,7 @@ from flobc.text.formatting import show_count, show_text
 
 if TYPE_CHECKING:
     from flobc.model_export.proof import ModelReport
-    from flobc.studies.proof import StartedStudy
+    from flobc.study_proof.proof import StartedStudy
 
 _LISTED = 12
 """Longer lists are cut, so that the answer fits on a screen. With --json, they are complete."""

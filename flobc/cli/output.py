@@ -74,8 +74,14 @@ class _WarningHandler(logging.Handler):
 @contextmanager
 def show_task_warnings(console: Console) -> Iterator[None]:
     """Context manager: print what is logged about data, models and a new chain like the command's own warnings."""
-    names = ("flobc.frameworks", "flobc.tasks", "flobc.preparation", "flobc.model_export", "flobc.ops.local.system")
-    loggers = [logging.getLogger(name) for name in (*names, "flobc.site")]
+    names = (
+        "flobc.learning.frameworks",
+        "flobc.learning.tasks",
+        "flobc.preparation",
+        "flobc.model_export",
+        "flobc.ops.local.system",
+    )
+    loggers = [logging.getLogger(name) for name in (*names, "flobc.studies.site")]
     handler = _WarningHandler(console)
     for logger in loggers:
         logger.addHandler(handler)

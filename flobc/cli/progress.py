@@ -31,15 +31,15 @@ from flobc.chain.round_observers import Observer, RoundReport, TestReport, list_
 from flobc.chain.summary import BACKSTOPS, TrainerSummary
 from flobc.cli.output import BLOCK_LEGEND, Console, describe_row, is_plain, list_block_titles, show_share
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.experiments.callbacks import TrialObserver
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.traffic import compute_traffic
+from flobc.research.experiments.callbacks import TrialObserver
 from flobc.text.formatting import show_count, show_text
 
 if TYPE_CHECKING:
-    from flobc.experiments.trials import ResourceUsage, Trial  # loads torch
+    from flobc.research.experiments.trials import ResourceUsage, Trial  # loads torch
 
 TRAINER_TITLES = ("trainer", "key", "trust", "weight", "score", "outcome", "attack")
 

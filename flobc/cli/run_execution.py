@@ -15,7 +15,6 @@ from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
-from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_spent import compute_spending, describe_spending
@@ -53,15 +52,16 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, release_freed_memory
+from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
-from flobc.report.results_page import PAGE, summarise_results, write_page
-from flobc.results.measuring import is_cheap_alone
-from flobc.simulation.results_of_run import measure_run, remove_results
-from flobc.simulation.run_result import Row, RunResult
-from flobc.simulation.runner import run_chain
-from flobc.task_api.task import Task
+from flobc.research.attacks.registry import build_attacks
+from flobc.research.simulation.run_result import Row, RunResult
+from flobc.research.simulation.runner import run_chain
+from flobc.studies.page.results_of_run import measure_run, remove_results
+from flobc.studies.page.results_page import PAGE, summarise_results, write_page
+from flobc.studies.results.measuring import is_cheap_alone
 from flobc.text.formatting import show_count
 
 if TYPE_CHECKING:

@@ -17,12 +17,12 @@ from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
 from flobc.config.value_types import accept_plain, expand_path, path, text
-from flobc.data.loader import TABLES, DataOptions, count_groups, list_chat_files
-from flobc.data.partitioning import BY_SITE
-from flobc.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
 from flobc.errors import UsageError
-from flobc.tasks import shipped_names
-from flobc.tasks.export_files import read_exported_encoding
+from flobc.learning.data.loader import TABLES, DataOptions, count_groups, list_chat_files
+from flobc.learning.data.partitioning import BY_SITE
+from flobc.learning.data.task_uri import CHAT_FILE, CHAT_KIND, IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
+from flobc.learning.tasks import shipped_names
+from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.text.did_you_mean import suggest
 
 _MAX_TRAINERS = 50

@@ -18,10 +18,10 @@ from flobc.errors import TransientError, UsageError
 from flobc.model_export.folder import CHAIN
 from flobc.ports.sites import SiteClient
 from flobc.protocol.versions import require_current
-from flobc.site.directory import POLICY, RESULTS
-from flobc.site.overview import OVERVIEW, Overview, StudyView
-from flobc.site.public_files import read_overview
-from flobc.site.requests import Request, encode_request, get_queue
+from flobc.studies.site.directory import POLICY, RESULTS
+from flobc.studies.site.overview import OVERVIEW, Overview, StudyView
+from flobc.studies.site.public_files import read_overview
+from flobc.studies.site.requests import Request, encode_request, get_queue
 from flobc.text.did_you_mean import suggest
 
 _ANSWER_S = 90.0

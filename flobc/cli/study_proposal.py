@@ -25,14 +25,15 @@ from flobc.config.value_types import NO_SIZES, NO_TRAINERS, duration, names, tex
 from flobc.errors import UsageError
 from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
-from flobc.site.audit_log import describe_proposal
-from flobc.site.directory import MODEL
-from flobc.site.earlier_model import Origin, load_origin
-from flobc.site.overview import Overview
-from flobc.site.proposal_disclosure import Sample, find_sample
-from flobc.site.proposing import Terms, build_proposal, build_series, preview_figures
-from flobc.site.public_files import copy_results, read_study
-from flobc.site.review import (
+from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
+from flobc.studies.site.audit_log import describe_proposal
+from flobc.studies.site.directory import MODEL
+from flobc.studies.site.earlier_model import Origin, load_origin
+from flobc.studies.site.overview import Overview
+from flobc.studies.site.proposal_disclosure import Sample, find_sample
+from flobc.studies.site.proposing import Terms, build_proposal, build_series, preview_figures
+from flobc.studies.site.public_files import copy_results, read_study
+from flobc.studies.site.review import (
     compute_review_digest,
     describe_views,
     list_sources,
@@ -40,9 +41,8 @@ from flobc.site.review import (
     show_figures,
     show_weights,
 )
-from flobc.studies.board import MAX_OPEN_PROPOSALS
-from flobc.studies.documents import explaining, validate_names, validate_text
-from flobc.studies.records import Proposal
+from flobc.study_proof.documents import explaining, validate_names, validate_text
+from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_text
 
 _WEEK_MS = 7 * 24 * 3_600_000

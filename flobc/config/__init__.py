@@ -1,1 +1,1 @@
-"""All parameters that users can set. Each is declared once."""
+"""Declares each parameter that users can set, once. It knows the protocol and the task API, but no node."""

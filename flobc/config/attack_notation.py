@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from flobc.errors import UsageError
-from flobc.user_code.plugins import split_arguments
+from flobc.learning.user_code.plugins import split_arguments
 
 A = TypeVar("A")
 

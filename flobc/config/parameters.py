@@ -19,11 +19,11 @@ from flobc.config import value_types
 from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import ValueType, accept_plain
 from flobc.errors import UsageError
+from flobc.learning.task_api.train_settings import TrainSettings
+from flobc.learning.user_code.plugins import RULE_GROUP, is_plugin
 from flobc.protocol.parameter_fields import Condition, Declaration, get_type
 from flobc.protocol.params import ChainParams
-from flobc.task_api.train_settings import TrainSettings
 from flobc.text.did_you_mean import suggest
-from flobc.user_code.plugins import RULE_GROUP, is_plugin
 
 Given = Mapping[str, Any]
 """The values that the user gave, by parameter name; parameters without a given value are absent."""

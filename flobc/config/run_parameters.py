@@ -11,10 +11,10 @@ from flobc.config import value_types
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, ValueType, choice, names, path, text
 from flobc.config.value_types import sizes as sizes_kind
 from flobc.errors import ParameterError
+from flobc.learning.task_api.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import declare, unless, validate_parameters, when
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
-from flobc.task_api.train_settings import TrainSettings
 
 Purpose = Literal["run", "simulation", "system", "study"]
 """What settings are for: all nodes in one process, the same with a simulated network, or separate services.

@@ -6,7 +6,7 @@ from typing import Any
 
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
-from flobc.task_api.task import Task
+from flobc.learning.task_api.task import Task
 
 
 class RunSettings:

@@ -1,1 +1,1 @@
-"""The explorer: a chain as web pages."""
+"""Shows a chain as web pages. It knows chains and their analysis, but not operations or research."""

@@ -14,7 +14,7 @@ from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener
 from flobc.explorer.state import Explorer
 from flobc.host.process_pool import Process, start_process
-from flobc.user_code.plugins import load_own_rules
+from flobc.learning.user_code.plugins import load_own_rules
 
 HOST = "127.0.0.1"
 NICENESS = 10

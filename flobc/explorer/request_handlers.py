@@ -24,7 +24,7 @@ from flobc.explorer.sqlite_index import Row, describe_outcome
 from flobc.explorer.standings import describe_standing
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import SHORT_DIGITS, Bar, Series, draw_bars, draw_chart
-from flobc.privacy.accountant import get_epsilon
+from flobc.learning.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, UpdateProof, compute_header_digest, find_update_proof
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.encoding import encode

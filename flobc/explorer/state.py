@@ -37,7 +37,7 @@ from flobc.protocol.joint_scoring import count_doubted
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import LightClient
-from flobc.studies.participation import describe_delivered
+from flobc.study_proof.participation import describe_delivered
 from flobc.version import __version__
 
 PAGE = 200

@@ -1,1 +1,1 @@
-"""The machine on which a process runs: its limits, its memory, its cache folder, and worker processes."""
+"""This machine's limits, memory, cache folder and worker processes. It knows nothing about learning or chains."""

@@ -1,1 +1,1 @@
-"""A certified model becomes a folder with its weights, its card and its proof."""
+"""Writes a certified model with its card and its proof. It knows chains and tasks, but no service."""

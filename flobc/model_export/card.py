@@ -18,12 +18,12 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_figures
 from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
-from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import FlobcError
+from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.params import PICO
-from flobc.studies.chain_study import read_annotations
-from flobc.studies.participation import list_study_facts
+from flobc.study_proof.chain_study import read_annotations
+from flobc.study_proof.participation import list_study_facts
 from flobc.text.formatting import build_table, escape_markdown
 
 NO_TEST_SET = "it had no test set"

@@ -20,11 +20,13 @@ from flobc.chain.export import require_free, writing
 from flobc.chain.model_replay import ModelReplay, load_model
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
-from flobc.data.party_files import new_directory, require_new
-from flobc.data.site_results import measure_all
-from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, UsageError
-from flobc.frameworks.tensor_files import compare_tensors
+from flobc.learning.data.party_files import new_directory, require_new
+from flobc.learning.data.site_results import measure_all
+from flobc.learning.data.task_uri import ENCODING, format_encoding
+from flobc.learning.frameworks.tensor_files import compare_tensors
+from flobc.learning.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
+from flobc.learning.task_api.task import Splits, Task, Vector
 from flobc.model_export.card import NO_TEST_SET, build_card
 from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
@@ -43,9 +45,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
 from flobc.protocol.versions import describe_format
-from flobc.studies.chain_study import find_study
-from flobc.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
-from flobc.task_api.task import Splits, Task, Vector
+from flobc.study_proof.chain_study import find_study
 
 logger = logging.getLogger(__name__)
 

@@ -24,27 +24,27 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import load_genesis_file, require_usable
 from flobc.chain.verification import require_chain_id
-from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
-from flobc.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors
+from flobc.learning.data.task_uri import ENCODING, format_encoding
+from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors
+from flobc.learning.privacy.accountant import get_epsilon
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_files import find_other_file, list_model_files
+from flobc.learning.task_api.task import Vector, compute_tensor_digest
+from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
-from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import extend, require_quorum
+from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import decode, encode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
-from flobc.protocol.layouts import get_class
 from flobc.protocol.messages import Seal
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.versions import find_release, read_format
-from flobc.studies.chain_study import build_annotations, read_study, validate_height, validate_trainers
-from flobc.studies.proof import StartedStudy, validate_configuration
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_files import find_other_file, list_model_files
-from flobc.task_api.task import Vector, compute_tensor_digest
-from flobc.user_code.importing import REQUIREMENTS
+from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
+from flobc.study_proof.proof import StartedStudy, validate_configuration
 
 ABSENT = "absent_tensors"
 CONVERTED = "has_converted_tensors"

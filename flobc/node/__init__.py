@@ -1,4 +1,1 @@
-"""Nodes: what a trainer, a validator and a ledger do.
-
-They use disks, networks and clocks only through ``flobc/ports``.
-"""
+"""What a trainer, a validator and a ledger do. It knows disks, networks and clocks only through the ports."""

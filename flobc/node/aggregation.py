@@ -20,6 +20,9 @@ from typing import NamedTuple
 import numpy as np
 
 from flobc.errors import LocalProtocolError, PayloadFault
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Vector
 from flobc.node.masked_updates import apply_masked_sum, build_masked_coding, validate_lengths
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.round_results import (
@@ -42,9 +45,6 @@ from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatmen
 from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_spec import build_step_coding
-from flobc.task_api.task import Vector
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 RecallEntries = Callable[[int, Callable[[], Entries | None]], Entries | None]

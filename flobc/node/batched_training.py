@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from flobc.errors import NotFoundError
+from flobc.learning.task_api.task import TrainSettings, Vector
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.ports.scheduler import Scheduler
-from flobc.task_api.task import TrainSettings, Vector
 
 R = TypeVar("R")
 

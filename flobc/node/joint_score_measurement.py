@@ -6,7 +6,7 @@ cosine with the reference: positive if the validator's training does what the up
 
 The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
 many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
-With a large model, it is always one training, and both use a sample (:mod:`flobc.task_api.validation_budget`).
+With a large model, it is always one training, and both use a sample (:mod:`flobc.learning.task_api.validation_budget`).
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -24,6 +24,11 @@ import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.host.process_pool import WorkerDied
+from flobc.learning.task_api.calls import evaluate_many, train_many
+from flobc.learning.task_api.capabilities import LoopDeclaringTask, PartitionedTask, ProcessTask, has_capability
+from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
+from flobc.learning.task_api.train_settings import decode_train_settings
+from flobc.learning.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
 from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.mapped_vectors import release
@@ -33,11 +38,6 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
 from flobc.protocol.roles.duty_types import Assess
-from flobc.task_api.calls import evaluate_many, train_many
-from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, ProcessTask, has_capability
-from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
-from flobc.task_api.train_settings import decode_train_settings
-from flobc.task_api.validation_budget import count_reference_steps, get_sample_size, sample_evenly
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""

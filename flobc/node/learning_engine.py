@@ -22,6 +22,8 @@ from typing import Generic, TypeAlias, TypeVar
 import numpy as np
 
 from flobc.errors import NotFoundError
+from flobc.learning.task_api.calls import judge_many
+from flobc.learning.task_api.task import Evaluation, Examples, Task, Vector
 from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEngine
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.mapped_vectors import move_to_file, release
@@ -38,8 +40,6 @@ from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
 from flobc.protocol.params import ChainParams
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
-from flobc.task_api.calls import judge_many
-from flobc.task_api.task import Evaluation, Examples, Task, Vector
 
 V = TypeVar("V")
 

@@ -1,6 +1,6 @@
 """Train a model locally, and encode the result as an unsigned update.
 
-Nothing here needs a key or the chain's state, so it can run in another process (:mod:`flobc.simulation.task_workers`).
+Nothing here needs a key or the chain's state, so it can run in another process (``simulation/task_workers.py``).
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from typing import cast
 import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
+from flobc.learning.privacy.default_generators import secret_defaults
+from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
+from flobc.learning.privacy.secret_seed import SecretSeed
+from flobc.learning.task_api.calls import has_train_many
+from flobc.learning.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
+from flobc.learning.task_api.unread_settings import requiring_reads
 from flobc.node.masked_updates import build_masked_coding
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
 from flobc.numerics.codecs.quantization import EncoderInput, encode_floats
 from flobc.numerics.flat_vectors import NO_MODEL, NOTHING, BaseModel
 from flobc.numerics.numba_support import checked
-from flobc.privacy.default_generators import secret_defaults
-from flobc.privacy.dp_sgd import Mechanism, train_privately
-from flobc.privacy.secret_seed import SecretSeed
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.parameter_fields import PPM as MICRO
 from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
-from flobc.task_api.calls import has_train_many
-from flobc.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
-from flobc.task_api.model_spec import build_step_coding
-from flobc.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
-from flobc.task_api.unread_settings import requiring_reads
 
 
 class UpdateCoding:

@@ -7,7 +7,7 @@ import tempfile
 
 import numpy as np
 
-from flobc.task_api.task import Vector
+from flobc.learning.task_api.task import Vector
 
 
 def move_to_file(vector: Vector) -> Vector:

@@ -9,6 +9,8 @@ from typing import NamedTuple
 import numpy as np
 
 from flobc.errors import PayloadFault
+from flobc.learning.task_api.model_spec import build_layout
+from flobc.learning.task_api.task import Vector
 from flobc.numerics.masked_vectors import MaskedCoding
 from flobc.numerics.thread_pool import for_each
 from flobc.protocol.blocks import FACTOR_ONE
@@ -17,8 +19,6 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.masking import Party, Seeds, Unmasking, deal, encode_peak, list_segment_ends, mask_peaks
 from flobc.protocol.messages import MaskedFields
-from flobc.task_api.model_spec import build_layout
-from flobc.task_api.task import Vector
 
 
 class MaskedUpdate(NamedTuple):

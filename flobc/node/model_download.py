@@ -17,12 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
 from flobc.errors import DataError, PayloadFault
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import MAX_PAGE, LedgerPeer
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_spec import build_step_coding
-from flobc.task_api.task import Vector
 
 SAVE_BLOCKS = 16
 """The model is stored after so many blocks. Storing each one would cost more than the steps that a crash loses."""

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from flobc.errors import DataError, FlobcError
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import ModelStore, Payload, PayloadStore
-from flobc.task_api.task import Vector
 
 RETRY_S = 0.5
 

@@ -28,6 +28,8 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
 from flobc.errors import DataError, LocalProtocolError
+from flobc.learning.task_api.task import Examples, TrainSettings, Vector
+from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
@@ -50,8 +52,6 @@ from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
-from flobc.task_api.task import Examples, TrainSettings, Vector
-from flobc.task_api.train_settings import decode_train_settings
 
 logger = logging.getLogger(__name__)
 

@@ -10,6 +10,9 @@ from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotFoundError, UsageError
+from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric
+from flobc.learning.task_api.task import Evaluation, Examples, Vector
+from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
 from flobc.node.joint_score_measurement import References, assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
 from flobc.protocol.blocks import Header
@@ -19,9 +22,6 @@ from flobc.protocol.messages import BaseReport, Fault, Measurement, RoundResult,
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import compute_score
-from flobc.task_api.calls import evaluate_many, evaluate_with_metric
-from flobc.task_api.task import Evaluation, Examples, Vector
-from flobc.task_api.validation_budget import get_sample_size, sample_evenly
 
 MAX_AHEAD = 4096
 """So many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""

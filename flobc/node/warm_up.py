@@ -10,6 +10,8 @@ from dataclasses import replace
 
 import numpy as np
 
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Vector
 from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.node.round_results import WeightedUpdate
@@ -18,8 +20,6 @@ from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import OptimizerState, UpdateHeader
 from flobc.protocol.params import RULES
-from flobc.task_api.model_spec import build_step_coding
-from flobc.task_api.task import Vector
 
 _SIZE = 64
 _UPDATES = 8

@@ -1,1 +1,1 @@
-"""Tools for operators: start, stop, scale, examine and load-test a system, and replace a chain's validators."""
+"""Starts, stops, scales, diagnoses and load-tests systems. It may know everything but studies and commands."""

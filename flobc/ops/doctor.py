@@ -66,7 +66,7 @@ from flobc.runtime.connection_monitor import describe_expiry, describe_throttlin
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
-from flobc.studies.chain_study import build_annotations, read_annotations, read_study
+from flobc.study_proof.chain_study import build_annotations, read_annotations, read_study
 from flobc.text.formatting import show_count
 from flobc.version import __version__
 

@@ -1,1 +1,1 @@
-"""Interfaces to everything outside the process: log, stores, other nodes, stored chains, time and concurrent jobs."""
+"""Interfaces to the log, stores, other nodes and time. It knows the protocol, but no outside system."""

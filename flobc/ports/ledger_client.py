@@ -15,7 +15,7 @@ from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 MAX_PAGE = 1_000
 """The most blocks that a ledger lists at once."""

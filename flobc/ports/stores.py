@@ -17,7 +17,7 @@ from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)

@@ -1,1 +1,1 @@
-"""A request and a task become the settings, the genesis and the shards of a new chain."""
+"""Turns a request and a task into settings, a genesis and shards. It knows chains and tasks, but no service."""

@@ -13,7 +13,8 @@ import numpy.typing as npt
 
 from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
 from flobc.config.value_types import NO_TRAINERS
-from flobc.data.partitioning import (
+from flobc.errors import UsageError
+from flobc.learning.data.partitioning import (
     BY_LABELS,
     BY_SITE,
     ShardScheme,
@@ -23,14 +24,13 @@ from flobc.data.partitioning import (
     parse_scheme,
     read_labels,
 )
-from flobc.data.party_files import find_nonfinite_value
-from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.errors import UsageError
+from flobc.learning.data.party_files import find_nonfinite_value
+from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_api.capabilities import NotingTask, PartitionedTask, has_capability
+from flobc.learning.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
+from flobc.learning.task_api.validation_budget import describe_sample, get_sample_size
 from flobc.node.seeds import derive_seed
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.capabilities import NotingTask, PartitionedTask, has_capability
-from flobc.task_api.task import DataSource, Examples, Indices, Splits, Task, Vector
-from flobc.task_api.validation_budget import describe_sample, get_sample_size
 
 _SHOWN_GROUPS = 20
 

@@ -13,15 +13,28 @@ from functools import partial
 from flobc.chain.seeded_keys import SEEDED_SALT, derive_identity
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
-from flobc.data.task_uri import ENCODING
 from flobc.errors import ParameterError, UsageError
+from flobc.learning.data.task_uri import ENCODING
+from flobc.learning.privacy.dp_sgd import require_gradients
+from flobc.learning.task_api.calls import get_chain_metric
+from flobc.learning.task_api.capabilities import DataDependentTask, LoopDeclaringTask, RehearsingTask, has_capability
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
+from flobc.learning.task_api.model_spec import build_layout, build_model_spec
+from flobc.learning.task_api.task import DataSource, Task, Vector
+from flobc.learning.task_api.train_settings import (
+    TrainSettings,
+    decode_train_settings,
+    encode_train_settings,
+)
+from flobc.learning.tasks.registry import get_task
+from flobc.learning.tasks.task_code import compute_code_digest, find_task_code
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.preparation.data_shards import LazyShards, Shards, build_shards, find_source
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
-from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import (
@@ -35,19 +48,6 @@ from flobc.protocol.genesis import (
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.task_api.calls import get_chain_metric
-from flobc.task_api.capabilities import DataDependentTask, LoopDeclaringTask, RehearsingTask, has_capability
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_files import FILE_PREFIX, describe_other_file
-from flobc.task_api.model_spec import build_layout, build_model_spec
-from flobc.task_api.task import DataSource, Task, Vector
-from flobc.task_api.train_settings import (
-    TrainSettings,
-    decode_train_settings,
-    encode_train_settings,
-)
-from flobc.tasks.registry import get_task
-from flobc.tasks.task_code import compute_code_digest, find_task_code
 
 FEWEST_HIDING = 3
 """Of fewer updates, each trainer can compute the others from the public models."""

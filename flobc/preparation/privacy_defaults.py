@@ -7,9 +7,16 @@ from math import ceil
 from typing import Any
 
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.data.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name, require_private_encoding
 from flobc.errors import ParameterError
-from flobc.privacy.accountant import compute_noise, count_affordable, get_epsilon
+from flobc.learning.data.task_uri import (
+    BALANCED,
+    PREFIX,
+    TaskUri,
+    is_pretrained,
+    parse_data_name,
+    require_private_encoding,
+)
+from flobc.learning.privacy.accountant import compute_noise, count_affordable, get_epsilon
 from flobc.protocol.parameter_fields import PPM as MICRO
 from flobc.protocol.params import PICO, PrivacyParams
 

@@ -30,9 +30,28 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
 from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import NO_SIZES, NO_TRAINERS, SHARD_SIZES
-from flobc.data.partitioning import BY_SITE, parse_scheme
-from flobc.data.task_uri import validate_paths
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
+from flobc.learning.data.partitioning import BY_SITE, parse_scheme
+from flobc.learning.data.task_uri import validate_paths
+from flobc.learning.task_api.capabilities import (
+    LoopDeclaringTask,
+    PartitionedTask,
+    SuggestingTask,
+    Suggestions,
+    has_capability,
+    validate_capabilities,
+)
+from flobc.learning.task_api.task import Task
+from flobc.learning.task_api.train_settings import (
+    OWN_OPTIMIZER,
+    TrainSettings,
+    decode_train_settings,
+    encode_train_settings,
+)
+from flobc.learning.task_api.unread_settings import list_model_settings
+from flobc.learning.tasks import get_task
+from flobc.learning.tasks.task_code import validate_same_code, warn_of_other_versions
+from flobc.learning.user_code.plugins import load_own_rules, pin_rule
 from flobc.preparation import privacy_defaults
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration
@@ -47,22 +66,8 @@ from flobc.protocol.params import (
     ChainParams,
     get_sizes,
 )
-from flobc.task_api.capabilities import (
-    LoopDeclaringTask,
-    PartitionedTask,
-    SuggestingTask,
-    Suggestions,
-    has_capability,
-    validate_capabilities,
-)
-from flobc.task_api.task import Task
-from flobc.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, decode_train_settings, encode_train_settings
-from flobc.task_api.unread_settings import list_model_settings
-from flobc.tasks import get_task
-from flobc.tasks.task_code import validate_same_code, warn_of_other_versions
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_count
-from flobc.user_code.plugins import load_own_rules, pin_rule
 
 DEFAULT = "default"
 TASK = "the task"

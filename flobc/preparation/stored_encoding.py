@@ -13,10 +13,10 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.run_directory import is_run_directory
-from flobc.data.task_uri import format_encoding
+from flobc.learning.data.task_uri import format_encoding
+from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
+from flobc.learning.task_api.task import Splits, Task, compute_tensor_digest
 from flobc.protocol.genesis import ModelSpec
-from flobc.task_api.capabilities import ExplainedTask, has_capability
-from flobc.task_api.task import Splits, Task, compute_tensor_digest
 
 logger = logging.getLogger(__name__)
 

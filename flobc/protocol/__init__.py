@@ -1,4 +1,4 @@
-"""The protocol as a pure state machine. It reads records and returns the chain's state and the nodes' next duties.
+"""The rules as a pure state machine: records in, state and duties out. It knows no clock, disk or network.
 
-It uses no clock, randomness, disk, network or floating-point numbers.
+It also uses no randomness or floating-point numbers.
 """

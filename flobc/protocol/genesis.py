@@ -14,9 +14,9 @@ from typing import Literal, Protocol, TypeVar
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
+from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
-from flobc.protocol.layouts import get_class
 from flobc.protocol.parameter_fields import PPM, validate_parameters
 from flobc.protocol.params import (
     AUTO,

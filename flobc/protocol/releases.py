@@ -501,4 +501,4 @@ LAYOUTS: dict[int, dict[str, tuple[str, ...]]] = {
         ),
     }
 }
-"""The layouts of each released protocol version, as ``layouts.describe_layouts`` has described them."""
+"""The layouts of each released protocol version, as ``earlier_encodings.describe_layouts`` has described them."""

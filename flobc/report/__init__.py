@@ -1,1 +1,1 @@
-"""Tables, pictures and pages for reports."""
+"""Tables, plots and pages about chains and measurements. It knows chains and their analysis, but no service."""

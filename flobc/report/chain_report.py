@@ -17,6 +17,7 @@ from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.analysis.sample_masks import SampleMasks, load_masks
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests, load_site_tests
+from flobc.chain.machine_info import describe_machine
 from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_spent import compute_spending
 from flobc.chain.readers import ChainReader
@@ -38,10 +39,9 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import get_chain_id
 from flobc.report.html import build_html
-from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
-from flobc.studies.chain_study import read_annotations
+from flobc.study_proof.chain_study import read_annotations
 from flobc.text.formatting import build_table, escape_markdown
 
 SIMULATED = "results.json"

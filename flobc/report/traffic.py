@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.node.masked_updates import build_masked_coding
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import count_keys_bytes
 from flobc.protocol.secret_sharing import SCALAR_BYTES
-from flobc.task_api.model_spec import build_step_coding
 from flobc.text.formatting import show_size
 
 

@@ -1,1 +1,1 @@
-"""Trainer, validator and ledger as separate programs that communicate through Kafka, Redis and gRPC."""
+"""What each service needs around its node: settings, event loop, logs, metrics. It knows no report or research."""

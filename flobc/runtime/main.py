@@ -16,17 +16,17 @@ from typing import TypeVar
 
 from pydantic.fields import FieldInfo
 
+from flobc.chain.machine_info import describe_machine
 from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
 from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
-from flobc.report.machine_info import describe_machine
+from flobc.learning.user_code.plugins import allow_rules
 from flobc.runtime import connection_monitor
 from flobc.runtime.credentials import ACCESS_FIELDS
 from flobc.runtime.event_loop import WATCH_MS, EventLoop
 from flobc.runtime.run_file import record_start, record_stop
 from flobc.runtime.service_logs import logging_output, set_up_logging
 from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, ProgramSettings, ServiceSettings, load_settings
-from flobc.user_code.plugins import allow_rules
 from flobc.version import __version__
 
 S = TypeVar("S", bound=ProgramSettings)

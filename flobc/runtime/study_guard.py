@@ -20,8 +20,8 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, short_id
 from flobc.runtime.settings import ProgramSettings
-from flobc.studies.chain_study import build_annotations, read_study, validate_trainers
-from flobc.studies.proof import StartedStudy, validate_configuration
+from flobc.study_proof.chain_study import build_annotations, read_study, validate_trainers
+from flobc.study_proof.proof import StartedStudy, validate_configuration
 
 logger = logging.getLogger(__name__)
 

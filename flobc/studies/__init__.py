@@ -1,1 +1,1 @@
-"""Named members, their consent to studies, and what a site decides. Nothing here reads a clock, disk or network."""
+"""Lets several organisations agree on a study and share its results. It may know everything but commands."""

@@ -1,1 +1,1 @@
-"""Text for people: tables, counted nouns, warnings, and suggestions for mistyped names."""
+"""Tables, plurals, warnings and suggestions for mistyped names. It knows no other package."""

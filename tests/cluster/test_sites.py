@@ -27,7 +27,7 @@ import yaml
 from flobc.adapters.kubernetes import connect
 from flobc.adapters.kubernetes.sites import open_site_client
 from flobc.errors import TransientError
-from flobc.site.overview import OVERVIEW, Overview
+from flobc.studies.site.overview import OVERVIEW, Overview
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.engine import ROOT
 from tests.support.cluster.release import CHART, PATIENCE_S, Release

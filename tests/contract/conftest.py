@@ -24,8 +24,8 @@ from flobc.adapters.redis.stores import (
     RedisStates,
     RedisSteps,
 )
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore, StateStore
-from flobc.task_api.model_digest import compute_model_digest
 from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.redis_server import redis_address, redis_client
 

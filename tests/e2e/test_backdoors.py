@@ -5,9 +5,9 @@ import json
 import pytest
 
 from flobc import UsageError, run
-from flobc.attacks.poisoning import Backdoor
-from flobc.data.mnist_files import find_image_set
-from flobc.tasks.fashion_variants import small
+from flobc.learning.data.mnist_files import find_image_set
+from flobc.learning.tasks.fashion_variants import small
+from flobc.research.attacks.poisoning import Backdoor
 from tests.support.trigger_task import task
 
 WHITE = 2.23

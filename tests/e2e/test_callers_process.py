@@ -23,8 +23,8 @@ from examples.numpy_task import task
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.host.process_memory import keep_freed_memory
-from flobc.simulation.scenario_loader import read_simulation
-from flobc.simulation.simulate import run_simulation
+from flobc.research.simulation.scenario_loader import read_simulation
+from flobc.research.simulation.simulate import run_simulation
 from pathlib import Path
 
 during = set()

@@ -11,21 +11,21 @@ from safetensors.numpy import load_file, save_file
 
 from flobc import DataSource, Examples, Splits, TrainSettings, get_task, run
 from flobc.cli.main import main
-from flobc.data.task_uri import TaskUri
 from flobc.errors import DataError, UsageError, VerificationError
-from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
-from flobc.frameworks.pytorch.batches import load_batch
-from flobc.frameworks.pytorch.huggingface_files import load_tokenizer
+from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
+from flobc.learning.frameworks.pytorch.batches import load_batch
+from flobc.learning.frameworks.pytorch.huggingface_files import load_tokenizer
+from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.validation_budget import sample_evenly
+from flobc.learning.tasks.evaluate import evaluate_export
+from flobc.learning.tasks.predict import predict
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.preparation.genesis_builder import validate_same_model
-from flobc.results.measuring import describe_site, measure_site
-from flobc.site.proposal_disclosure import Sample
-from flobc.site.proposing import Terms, build_proposal
-from flobc.site.requests import Approve
-from flobc.task_api.model_spec import build_model_spec
-from flobc.task_api.validation_budget import sample_evenly
-from flobc.tasks.evaluate import evaluate_export
-from flobc.tasks.predict import predict
+from flobc.studies.results.measuring import describe_site, measure_site
+from flobc.studies.site.proposal_disclosure import Sample
+from flobc.studies.site.proposing import Terms, build_proposal
+from flobc.studies.site.requests import Approve
 from tests.support.chats import CHATS, TEMPLATE, WORDS, build_chat, require_exported, write_chat_model, write_chats
 from tests.support.memory_sites import memory_sites, run_job
 

@@ -62,8 +62,8 @@ def test_invalid_task_leaves_no_directory(
     """What was asked for was wrong from the first example on: the mended command may use the same name."""
     (tmp_path / "misfit.py").write_text(
         "from torch import nn\n"
-        "from flobc.tasks import get_task\n"
-        "from flobc.frameworks.pytorch.task import TorchTask\n"
+        "from flobc.learning.tasks import get_task\n"
+        "from flobc.learning.frameworks.pytorch.task import TorchTask\n"
         "task = TorchTask('misfit', lambda: nn.Linear(3, 10), get_task('digits').load)\n"
     )
     monkeypatch.syspath_prepend(str(tmp_path))

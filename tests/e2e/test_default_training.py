@@ -11,14 +11,14 @@ from sklearn.linear_model import LogisticRegression
 from flobc import run
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
-from flobc.data.task_uri import TaskUri
+from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.task_api.task import DataSource
+from flobc.learning.task_api.train_settings import decode_train_settings
+from flobc.learning.tasks import get_task, own_data
 from flobc.preparation.resolve import is_same_run, resolve
-from flobc.site.proposal_disclosure import Sample
-from flobc.site.proposing import Terms, build_proposal
-from flobc.studies.policy import Rule
-from flobc.task_api.task import DataSource
-from flobc.task_api.train_settings import decode_train_settings
-from flobc.tasks import get_task, own_data
+from flobc.studies.rules.policy import Rule
+from flobc.studies.site.proposal_disclosure import Sample
+from flobc.studies.site.proposing import Terms, build_proposal
 from tests.support.studies import FEDERATION
 
 pytestmark = pytest.mark.e2e

@@ -10,11 +10,11 @@ import pytest
 
 from flobc.cli.main import main
 from flobc.errors import UsageError
-from flobc.experiments.callbacks import TrialObserver
-from flobc.experiments.definition import load_experiment, read_experiment
-from flobc.experiments.runner import RunOptions, run_experiment
-from flobc.experiments.trial_execution import run_in_worker
-from flobc.experiments.trials import Overrides, ResourceUsage, Trial, list_trials
+from flobc.research.experiments.callbacks import TrialObserver
+from flobc.research.experiments.definition import load_experiment, read_experiment
+from flobc.research.experiments.runner import RunOptions, run_experiment
+from flobc.research.experiments.trial_execution import run_in_worker
+from flobc.research.experiments.trials import Overrides, ResourceUsage, Trial, list_trials
 from tests.e2e.test_experiments import read_trials, write
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY

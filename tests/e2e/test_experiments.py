@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from flobc.cli.main import main
-from flobc.experiments.callbacks import TrialObserver
-from flobc.experiments.definition import read_experiment
-from flobc.experiments.runner import RunOptions, run_experiment
-from flobc.experiments.trials import Overrides, ResourceUsage, Trial
+from flobc.research.experiments.callbacks import TrialObserver
+from flobc.research.experiments.definition import read_experiment
+from flobc.research.experiments.runner import RunOptions, run_experiment
+from flobc.research.experiments.trials import Overrides, ResourceUsage, Trial
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY
 

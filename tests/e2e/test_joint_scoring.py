@@ -16,10 +16,9 @@ import pytest
 import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
-from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.chain.seeded_keys import derive_identity
-from flobc.data.mnist_files import find_image_set
 from flobc.errors import DataError, TransientError
+from flobc.learning.data.mnist_files import find_image_set
 from flobc.node import joint_score_measurement
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
@@ -28,6 +27,7 @@ from flobc.numerics.codecs.chunking import decode_update
 from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
+from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from tests.support.embedded import Simulation, build_settings
 from tests.support.simulations import simulate_text
 

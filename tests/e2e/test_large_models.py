@@ -14,7 +14,7 @@ from flobc.errors import UsageError
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
-from flobc.simulation.runner import run_chain
+from flobc.research.simulation.runner import run_chain
 
 
 class Counting:

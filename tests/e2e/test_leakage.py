@@ -10,10 +10,10 @@ import pytest
 
 from flobc import run
 from flobc.cli.main import main
-from flobc.experiments.privacy_attacks.evaluation import LeakageEvaluation
-from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
+from flobc.learning.tasks import get_task
 from flobc.preparation.data_shards import build_shards
-from flobc.tasks import get_task
+from flobc.research.experiments.privacy_attacks.evaluation import LeakageEvaluation
+from flobc.research.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
 
 ONE_STEP = {"steps": 1, "batch_size": 8, "optimizer": "sgd", "learning_rate": 0.1}
 """Each update gives away most of its examples."""

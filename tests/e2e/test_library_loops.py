@@ -26,9 +26,9 @@ from flobc import (
     TrainSettings,
     run,
 )
-from flobc.privacy.secret_seed import SecretSeed
-from flobc.task_api.model_spec import build_model_spec
-from flobc.task_api.train_settings import decode_train_settings
+from flobc.learning.privacy.secret_seed import SecretSeed
+from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.train_settings import decode_train_settings
 
 pytestmark = pytest.mark.slow
 

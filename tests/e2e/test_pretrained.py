@@ -14,9 +14,9 @@ from flobc import DataSource, get_task, run
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
+from flobc.learning.tasks.predict import predict
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import verify_model
-from flobc.tasks.predict import predict
 from tests.support.pretrained import SMALLER, write_bert, write_smaller, write_stripes, write_topics
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

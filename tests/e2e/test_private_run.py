@@ -18,8 +18,8 @@ from flobc.errors import UsageError
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
-from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import open_stores
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.simulations import simulate_text
 

@@ -13,11 +13,11 @@ from sklearn.datasets import load_diabetes
 from torch import nn
 
 from flobc import run
-from flobc.data.partitioning import split_three_ways
 from flobc.errors import UsageError
-from flobc.frameworks.pytorch.task import TorchTask
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
 from flobc.protocol.blocks import FACTOR_ONE
-from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 
 ATTACKED = {"task": "digits:softmax", "trainers": 5, "rounds": 3, "attack": "sign_flip:factor=3@0.2"}
 

@@ -11,11 +11,11 @@ import pytest
 from examples.numpy_task import SoftmaxRegression
 from flobc.chain.round_observers import RoundReport
 from flobc.errors import FlobcError
+from flobc.learning.task_api.task import TrainResult
 from flobc.protocol.blocks import Reason
 from flobc.protocol.messages import Presence
 from flobc.protocol.trust import INITIAL_TRUST
-from flobc.simulation.engine import SimulationEngine
-from flobc.task_api.task import TrainResult
+from flobc.research.simulation.engine import SimulationEngine
 from tests.support.embedded import RoundRecorder, Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 from tests.support.selection import slow_except

@@ -5,11 +5,11 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from flobc.data.partitioning import split_three_ways
-from flobc.frameworks.pytorch.task import TorchTask
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.learning.tasks.models import build_resnet18
 from flobc.protocol.blocks import Reason
-from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
-from flobc.tasks.models import build_resnet18
 from tests.support.embedded import Simulation, build_settings
 
 pytestmark = pytest.mark.slow

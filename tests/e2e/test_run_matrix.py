@@ -6,14 +6,14 @@ import functools
 
 import pytest
 
+from flobc.learning.task_api.task import Task
+from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from flobc.numerics.aggregation.rules import RULE_NAMES
 from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.params import COORDINATE_RULES
 from flobc.protocol.trust import POLICIES
-from flobc.task_api.task import Task
-from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from tests.support.embedded import Simulation, build_settings
 
 KIB = 1024

@@ -8,9 +8,9 @@ from sklearn.datasets import load_diabetes
 from torch import nn
 
 from flobc import run
-from flobc.data.partitioning import split_three_ways
-from flobc.frameworks.pytorch.task import TorchTask
-from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
 from tests.support.plain_averaging import average_plainly
 
 

@@ -24,8 +24,8 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.messages import Seal, compute_update_id, decode_record
-from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import open_stores
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.embedded import Simulation, build_settings
 from tests.support.power import Disk

@@ -9,8 +9,8 @@ PROGRAM = """
 import numpy as np
 from torch import nn
 from flobc import run
-from flobc.task_api.task import Examples, Splits
-from flobc.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import Examples, Splits
+from flobc.learning.frameworks.pytorch.task import TorchTask
 
 def build_model():
     return nn.Sequential(nn.TransformerEncoderLayer(8, 2, 16, 0.0, batch_first=True), nn.Flatten(), nn.Linear(24, 2))

@@ -17,10 +17,10 @@ from safetensors import safe_open
 from flobc import DataSource, TrainSettings, UsageError, get_task, run
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
+from flobc.learning.task_api.calls import closing_task
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.ops.local.free_ports import find_free_port
-from flobc.task_api.calls import closing_task
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_spec import build_model_spec
 from tests.support.waiting import wait_until
 from tests.support.warm_python import warm_python
 
@@ -52,7 +52,9 @@ for step in range(steps):
 @pytest.fixture(scope="module")
 def python():
     libraries = ("transformers:Trainer", "transformers:LlamaForCausalLM", "lightning", "keras", "sklearn.datasets")
-    with warm_python(*libraries, "peft", "torch.distributed.fsdp", "flobc.frameworks.script.exchange") as command:
+    with warm_python(
+        *libraries, "peft", "torch.distributed.fsdp", "flobc.learning.frameworks.script.exchange"
+    ) as command:
         yield command
 
 
@@ -183,7 +185,7 @@ def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end
 
 
 def test_a_script_that_hangs_is_reported_and_starts_again(open_task, monkeypatch, caplog):
-    monkeypatch.setattr("flobc.frameworks.script.process._SILENT_S", 0.001)
+    monkeypatch.setattr("flobc.learning.frameworks.script.process._SILENT_S", 0.001)
     task, splits, first = open_task(write(each="while step == 4 or os.path.exists('held'): time.sleep(0.01)"))
     Path("held").touch()
     with ThreadPoolExecutor(1) as pool:
@@ -194,8 +196,8 @@ def test_a_script_that_hangs_is_reported_and_starts_again(open_task, monkeypatch
             Path("held").unlink()
     assert not task.list_stopped()
 
-    monkeypatch.setattr("flobc.frameworks.script.process._HUNG_S", 0)
-    monkeypatch.setattr("flobc.frameworks.script.process._HUNG_FACTOR", 0)
+    monkeypatch.setattr("flobc.learning.frameworks.script.process._HUNG_S", 0)
+    monkeypatch.setattr("flobc.learning.frameworks.script.process._HUNG_FACTOR", 0)
     np.testing.assert_array_equal(task.train(first, splits.train, STEPS, 0).vector, training.result().vector)
     assert caplog.text.count("because it hung") == 1
 
@@ -281,7 +283,7 @@ def test_two_gpus_give_the_update_of_one_cpu(site, open_task, monkeypatch):
 
 
 def test_a_script_sees_only_its_nodes_gpu_and_none_of_its_passwords(open_task, monkeypatch):
-    monkeypatch.setattr("flobc.frameworks.pytorch.device._chosen", "cuda:1")  # set_device would look for it
+    monkeypatch.setattr("flobc.learning.frameworks.pytorch.device._chosen", "cuda:1")  # set_device would look for it
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,6")
     monkeypatch.setenv("FLOBC_KAFKA_PASSWORD", "secret")
     open_task(write("pathlib.Path('seen').write_text(repr(dict(os.environ)))"))

@@ -16,7 +16,7 @@ from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.errors import UsageError, VerificationError
-from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
+from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from flobc.model_export.export import export_model
 from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.learning_engine import LearningEngine
@@ -28,7 +28,7 @@ from flobc.protocol.consensus.state import build_closed_round
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import OptimizerState, Treatment
 from flobc.protocol.params import PICO
-from flobc.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
+from flobc.research.experiments.privacy_attacks.known_model_changes import read_last_round
 from tests.support import small_chain
 from tests.support.selection import slow_except
 from tests.support.settings import resolve_keywords

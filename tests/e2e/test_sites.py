@@ -15,9 +15,9 @@ from flobc import run
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
-from flobc.data.loader import DataOptions, load_own
 from flobc.explorer.state import Explorer
-from flobc.tasks.predict import predict
+from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.tasks.predict import predict
 from tests.support.pretrained import write_stripes
 from tests.support.waiting import wait_until
 

@@ -17,6 +17,8 @@ from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.errors import UsageError, VerificationError
+from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.tasks import get_task
 from flobc.node.local_update import find_mechanism
 from flobc.node.round_results import find_result_defect
 from flobc.preparation.genesis_builder import prepare_chain
@@ -25,8 +27,6 @@ from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.roles.trainer import choose_residual
-from flobc.task_api.model_spec import build_model_spec
-from flobc.tasks import get_task
 from tests.support.dialogue import Chain, build_params, digest
 from tests.support.settings import resolve_keywords
 

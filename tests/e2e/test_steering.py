@@ -18,9 +18,9 @@ from flobc.chain.reconfiguration import load_plan_file, send_approvals
 from flobc.chain.summary import read_figures
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError
+from flobc.learning.task_api.train_settings import decode_train_settings, encode_train_settings
+from flobc.learning.tasks.task_code import compute_code_digest, get_agreed_task
 from flobc.protocol.configuration import Plan
-from flobc.task_api.train_settings import decode_train_settings, encode_train_settings
-from flobc.tasks.task_code import compute_code_digest, get_agreed_task
 
 SMALL = {"trainers": 2, "validators": 1, "workers": 1, "task_noise": "seeded"}
 

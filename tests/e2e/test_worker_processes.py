@@ -16,15 +16,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-import flobc.simulation.simulate as simulation
+import flobc.research.simulation.simulate as simulation
 from flobc import run
 from flobc.errors import DataError, FlobcError
+from flobc.learning.task_api.task import DataSource, Examples
+from flobc.learning.tasks import get_task
 from flobc.node.validator_jobs import LocalScorer
-from flobc.simulation.scenario_loader import read_simulation
-from flobc.simulation.simulate import run_simulation
-from flobc.simulation.task_workers import TaskInProcesses
-from flobc.task_api.task import DataSource, Examples
-from flobc.tasks import get_task
+from flobc.research.simulation.scenario_loader import read_simulation
+from flobc.research.simulation.simulate import run_simulation
+from flobc.research.simulation.task_workers import TaskInProcesses
 from tests.support.settings import make_settings, run_exactly
 from tests.support.waiting import wait_until
 
@@ -91,8 +91,8 @@ SCRIPT = """
 import os
 import torch
 import flobc
-from flobc.tasks import get_task
-from flobc.frameworks.pytorch.task import TorchTask
+from flobc.learning.tasks import get_task
+from flobc.learning.frameworks.pytorch.task import TorchTask
 
 class Model(torch.nn.Sequential):
     def __init__(self):

@@ -11,10 +11,10 @@ import pytest
 
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.connection import open_client
+from flobc.learning.tasks import get_task
 from flobc.ports.topics import get_topic_names
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.encoding import encode
-from flobc.tasks import get_task
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture
 from tests.support.settings import make_settings
 

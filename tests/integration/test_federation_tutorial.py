@@ -15,9 +15,9 @@ from bench.tutorials.pages import ROOT, list_commands
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.readers.kafka_log_and_payloads import read_topic
 from flobc.cli.main import main
-from flobc.data.loader import DataOptions, load_own
-from flobc.site.study_export import verify_export
-from flobc.tasks.exported_model import ExportedModel
+from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.tasks.exported_model import ExportedModel
+from flobc.studies.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.running_sites import find_free_ports, require_programs, running_sites
 

@@ -16,10 +16,10 @@ from flobc.adapters.kafka.connection import KafkaSettings, open_client
 from flobc.chain.run_directory import load_genesis
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError
+from flobc.learning.tasks import get_task
 from flobc.ops.doctor import check_kafka, check_redis
 from flobc.ops.local.system import create_system
 from flobc.ports.topics import get_topic_names
-from flobc.tasks import get_task
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
 from tests.support.settings import resolve_keywords

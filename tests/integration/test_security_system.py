@@ -18,7 +18,8 @@ from flobc.adapters.grpc import LedgerClient, TlsSettings
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
 from flobc.errors import DataError, TransientError
-from flobc.frameworks.thread_limits import prepare_worker
+from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.tasks import get_task
 from flobc.ops.doctor import check_grpc_certificates
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import create_system
@@ -26,7 +27,6 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import LedgerSettings, TrainerSettings, ValidatorSettings, load_settings
-from flobc.tasks import get_task
 from flobc_ledger.service import run_ledger
 from flobc_trainer.service import run_trainer
 from flobc_validator.service import run_validator

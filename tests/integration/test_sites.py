@@ -15,7 +15,7 @@ from safetensors.numpy import load_file
 
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.run_directory import load_genesis_file
-from flobc.site.study_export import verify_export
+from flobc.studies.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.certificates import build_authority
 from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites

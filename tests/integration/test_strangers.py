@@ -18,11 +18,11 @@ from flobc.chain.local_system_directory import open_secrets
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
-from flobc.experiments.privacy_attacks.base import flatten
+from flobc.learning.tasks import get_task
 from flobc.node.payload_encryption import PayloadReader
 from flobc.ports.stores import Payload
 from flobc.preparation.data_shards import build_shards
-from flobc.tasks import get_task
+from flobc.research.experiments.privacy_attacks.base import flatten
 from tests.support.system import WholeSystem, whole_system
 from tests.support.topics import read_whole
 

@@ -13,12 +13,12 @@ import pytest
 from flobc.adapters.filesystem.key_files import create_private_file, encode_key
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.cli.main import main
+from flobc.learning.tasks import get_task
 from flobc.ops.local.free_ports import find_free_port
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import encode
-from flobc.studies.consent import derive_node_seed
-from flobc.tasks import get_task
+from flobc.studies.rules.consent import derive_node_seed
 from tests.support.studies import FEDERATION, KEYS
 from tests.support.study_chain import CONSENTED, ROUNDS, start_study
 from tests.support.waiting import PATIENCE_S, wait_until

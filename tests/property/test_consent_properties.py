@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from flobc.errors import DataError
 from flobc.protocol.encoding import encode, tagged
-from flobc.studies.board import apply_record, build_board, conclude_proposal
-from flobc.studies.consent import (
+from flobc.studies.rules.board import apply_record, build_board, conclude_proposal
+from flobc.studies.rules.consent import (
     SiteState,
     apply_board,
     approve,
@@ -18,11 +18,11 @@ from flobc.studies.consent import (
     list_running,
     list_unpublished,
 )
-from flobc.studies.federation import (
+from flobc.study_proof.federation import (
     approve_version,
     build_next_version,
 )
-from flobc.studies.records import Consent, Start, Status, decode_body
+from flobc.study_proof.records import Consent, Start, Status, decode_body
 from tests.support.studies import (
     CARDS,
     CODE,

@@ -15,7 +15,7 @@ from torch import nn
 from torch.nn import functional as fn
 
 from flobc import Examples, Objective, TorchTask
-from flobc.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.model_spec import build_model_spec
 
 FEW = settings(max_examples=max(1, settings().max_examples // 50))
 SEEDS = st.integers(0, 2**31)

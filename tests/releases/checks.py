@@ -10,13 +10,13 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 import pytest
 
 from flobc.cli.main import main
-from flobc.protocol.layouts import describe_layouts
+from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.releases import RELEASES
 from flobc.protocol.versions import is_current
-from flobc.report.earlier_wording import REWORDINGS
-from flobc.site.directory import load_document
-from flobc.site.requests import RestoreAccount
-from flobc.studies.federation import Card, validate_card
+from flobc.studies.page.earlier_wording import REWORDINGS
+from flobc.studies.site.directory import load_document
+from flobc.studies.site.requests import RestoreAccount
+from flobc.study_proof.federation import Card, validate_card
 from tests.releases.files import PERMANENT, list_wording
 from tests.releases.sites import read_facts, stored_sites
 
@@ -127,7 +127,7 @@ def check_source(folder):
     known = set(list_wording())
     before = [text for pairs in REWORDINGS.values() for _, text in pairs if text]
     lost = [text for text in facts["wording"] if text not in known and not any(o in text or text in o for o in before)]
-    assert not lost, f"enter the new wording of these texts in flobc/report/earlier_wording.py: {lost}"
+    assert not lost, f"enter the new wording of these texts in flobc/studies/page/earlier_wording.py: {lost}"
 
 
 def check_files(folder, name="south"):

@@ -36,20 +36,20 @@ from flobc.model_export.folder import CHAIN
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
+from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.layouts import describe_layouts
-from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import open_stores
-from flobc.site.directory import MODEL, create_site
-from flobc.site.study_folder import MEASUREMENT, RESULT
-from flobc.studies.checks import SiteMeasurement
-from flobc.studies.consent import derive_node_seed
-from flobc.studies.documents import encode_document
-from flobc.studies.federation import build_federation_file
-from flobc.studies.proof import read_proof
-from flobc.studies.records import Consent, Heartbeat, Report, Start, Status, Stop, _ProposalHead
-from flobc.studies.reports import OutcomeProof
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.runner import open_stores
+from flobc.studies.rules.checks import SiteMeasurement
+from flobc.studies.rules.consent import derive_node_seed
+from flobc.studies.rules.reports import OutcomeProof
+from flobc.studies.site.directory import MODEL, create_site
+from flobc.studies.site.study_folder import MEASUREMENT, RESULT
+from flobc.study_proof.documents import encode_document
+from flobc.study_proof.federation import build_federation_file
+from flobc.study_proof.proof import read_proof
+from flobc.study_proof.records import Consent, Heartbeat, Report, Start, Status, Stop, _ProposalHead
 from flobc.version import __version__
 from tests.chains.make_chains import FOLDER as CHAINS
 from tests.releases.sites import DATASETS, write_board
@@ -61,13 +61,14 @@ FOLDER = Path(__file__).parent
 PERMANENT = (_ProposalHead, Consent, Start, Status, Stop, Report, Heartbeat, OutcomeProof)
 """With the classes in their fields, these are the records that sites of all releases exchange and keep."""
 PAGE_SOURCES = (
-    "report/results.html.jinja",
-    "results/methods.py",
-    "results/summary.py",
-    "results/tables.py",
-    "site/study_results.py",
-    "studies/recomputing.py",
-    "studies/reports.py",
+    "analysis/site_remarks.py",
+    "studies/page/results.html.jinja",
+    "studies/results/methods.py",
+    "studies/results/summary.py",
+    "studies/results/tables.py",
+    "studies/site/study_results.py",
+    "studies/rules/recomputing.py",
+    "studies/rules/reports.py",
 )
 _ROUNDS = 2
 _TASK = "synthetic:examples=400,features=2,classes=2"

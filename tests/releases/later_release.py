@@ -14,9 +14,9 @@ import pytest
 
 from flobc.errors import OldVersionError
 from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
-from flobc.site.directory import SiteDirectory
-from flobc.site.requests import Decline, encode_request
-from flobc.site.upgrade import require_no_old_study
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.requests import Decline, encode_request
+from flobc.studies.site.upgrade import require_no_old_study
 from flobc.version import __version__
 from tests.releases.checks import changed, check_files, flobc
 from tests.releases.sites import read_facts, stored_sites
@@ -39,10 +39,10 @@ _CHANGES = (
     ("adapters/grpc/clients.py", r"(?<=    walk.skip_configuration\(\)\n)", "    walk.skip(1)\n"),
     ("adapters/grpc/clients.py", r"(?m)^DECISION_BYTES = ", "DECISION_BYTES = 2 + "),
     ("protocol/versions.py", r'"flobc-results": \d+', f'"flobc-results": {_WORDING}'),
-    ("report/results.html.jinja", r"<b>Purpose\.</b>", "<b>Aim of the study.</b>"),
-    ("results/methods.py", r"Each example counted as one patient\.", "One example stood for one patient."),
+    ("studies/page/results.html.jinja", r"<b>Purpose\.</b>", "<b>Aim of the study.</b>"),
+    ("studies/results/methods.py", r"Each example counted as one patient\.", "One example stood for one patient."),
     (
-        "report/earlier_wording.py",
+        "studies/page/earlier_wording.py",
         r"\Z",
         f"REWORDINGS[{_WORDING}] = (\n"
         '    ("<b>Aim of the study.</b>", "<b>Purpose.</b>"),\n'

@@ -3,8 +3,8 @@
 import json
 from contextlib import contextmanager
 
-from flobc.site.directory import load_document
-from flobc.studies.federation import FederationFile
+from flobc.studies.site.directory import load_document
+from flobc.study_proof.federation import FederationFile
 from tests.support.memory_sites import MemorySite, MemorySites, running
 
 DATASETS = {"patients": "/patients", "genomes": "/genomes"}

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from flobc.attacks.poisoning import AttackerKnowledge
+from flobc.learning.task_api.task import Examples, TrainSettings
 from flobc.numerics.flat_vectors import Layout
-from flobc.task_api.task import Examples, TrainSettings
+from flobc.research.attacks.poisoning import AttackerKnowledge
 
 SIZE = 500
 OPTIMUM = np.linspace(-1, 1, SIZE, dtype=np.float32)

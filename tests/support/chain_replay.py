@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads
 from flobc.chain.readers import ChainReader
+from flobc.learning.tasks import get_task
 from flobc.node.chain_followers import SharedLog
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.tasks import get_task
 
 
 def replay(reader: ChainReader) -> tuple[list[Block], dict[int, bytes]]:

@@ -7,8 +7,8 @@ import pytest
 import torch
 
 from flobc import Splits, run
-from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
-from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import CONVERTED, verify_model
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from examples.numpy_task import SoftmaxRegression
-from flobc.task_api.task import Examples, TrainResult, TrainSettings, Vector
+from flobc.learning.task_api.task import Examples, TrainResult, TrainSettings, Vector
 
 EXIT_CODE = 7
 

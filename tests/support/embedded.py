@@ -11,12 +11,12 @@ from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.learning.task_api.task import Task
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
-from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.task_api.task import Task
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
 from tests.support.dialogue import build_joint_params
 from tests.support.settings import make_settings
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from flobc.experiments.definition import read_experiment
-from flobc.experiments.measures import TrialResult
-from flobc.experiments.statistics import PartResults, Points
+from flobc.research.experiments.definition import read_experiment
+from flobc.research.experiments.measures import TrialResult
+from flobc.research.experiments.statistics import PartResults, Points
 
 TINY = """
 title: Tiny

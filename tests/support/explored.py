@@ -20,6 +20,7 @@ from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
@@ -28,7 +29,6 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.messages import Fault
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.task_api.model_digest import compute_model_digest
 from tests.support.dialogue import Chain, digest
 from tests.support.memory_stores import MemoryStates
 from tests.support.waiting import PATIENCE_S

@@ -19,6 +19,7 @@ from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import RemoteProtocolError
+from flobc.learning.task_api.task import Task
 from flobc.ops.local import system as local_system
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
@@ -27,7 +28,6 @@ from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
-from flobc.task_api.task import Task
 from tests.support import gated_task
 from tests.support.gated_task import GATES, closed_gate, list_waiting
 from tests.support.programs import require_kafka

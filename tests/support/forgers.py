@@ -12,7 +12,7 @@ from flobc.ports.stores import Payload
 from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import Presence, UpdateHeader, sign
-from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
 
 Forger = Callable[[Payload, "ForgedRun"], Sequence[Payload]]
 """Returns what is published in the place of an honest payload; nothing at all is allowed too."""

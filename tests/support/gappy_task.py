@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from examples.numpy_task import SoftmaxRegression
-from flobc.task_api.task import DataSource, Examples, Splits
+from flobc.learning.task_api.task import DataSource, Examples, Splits
 
 TRAINING_PLACE, VALIDATION_PLACE = (7, 1), (11, 0)
 

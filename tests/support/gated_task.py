@@ -11,8 +11,8 @@ from pathlib import Path
 import numpy as np
 
 from flobc.adapters.kafka import producer
-from flobc.privacy.secret_seed import get_public_seed
-from flobc.task_api.task import Evaluation, Examples, ModelInfo, TensorInfo, TrainResult, TrainSettings, Vector
+from flobc.learning.privacy.secret_seed import get_public_seed
+from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TensorInfo, TrainResult, TrainSettings, Vector
 from tests.support.paced_task import TRAINING_S, PacedRegression
 
 GATES = "FLOBC_TEST_GATES"

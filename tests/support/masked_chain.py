@@ -11,6 +11,7 @@ import numpy as np
 
 from flobc.adapters.memory_stores import MemoryModels, MemorySeals
 from flobc.errors import RemoteProtocolError
+from flobc.learning.task_api.train_settings import TrainSettings, encode_train_settings
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, make_update
@@ -33,7 +34,6 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.params import ChainParams
-from flobc.task_api.train_settings import TrainSettings, encode_train_settings
 from tests.support.dialogue import Chain, build_params
 
 MODEL = ModelSpec(

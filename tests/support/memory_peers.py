@@ -7,6 +7,8 @@ import threading
 from collections.abc import Iterator
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import (
     BlockStore,
     ModelStore,
@@ -15,8 +17,6 @@ from flobc.ports.stores import (
 )
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.task import Vector
 
 POLL_S = 0.02
 """How often a follower checks for the next block, because stores do not report new ones."""

@@ -14,13 +14,13 @@ from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.adapters.prometheus import Metrics
 from flobc.protocol.encoding import compute_digest
 from flobc.runtime.credentials import KafkaAccess
-from flobc.site.directory import SiteDirectory, create_site
-from flobc.site.job_folder import CHECK
-from flobc.site.overview import Overview
-from flobc.site.requests import encode_request, get_queue
-from flobc.site.study_folder import PROGRESS, Progress
-from flobc.studies.federation import build_federation_file
-from flobc.studies.presence import HEARTBEAT_S, OFFLINE_S
+from flobc.studies.rules.presence import HEARTBEAT_S, OFFLINE_S
+from flobc.studies.site.directory import SiteDirectory, create_site
+from flobc.studies.site.job_folder import CHECK
+from flobc.studies.site.overview import Overview
+from flobc.studies.site.requests import encode_request, get_queue
+from flobc.studies.site.study_folder import PROGRESS, Progress
+from flobc.study_proof.federation import build_federation_file
 from flobc_site.board_link import BoardLink
 from flobc_site.job import Job
 from flobc_site.presence_link import PresenceLink

@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 from torch import nn
 
-from flobc.frameworks.pytorch.task import TorchTask
-from flobc.task_api.task import DataSource, Examples, Splits
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import DataSource, Examples, Splits
 
 FEATURES, CLASSES, EXAMPLES = 4, 3, 24
 

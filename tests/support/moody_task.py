@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from flobc.task_api.task import Evaluation, Examples, Vector
+from flobc.learning.task_api.task import Evaluation, Examples, Vector
 from tests.support.paced_task import TRAINING_S, PacedRegression
 
 MOODS = "FLOBC_TEST_MOODS"

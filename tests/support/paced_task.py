@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from examples.numpy_task import SoftmaxRegression
-from flobc.task_api.task import Examples, TrainResult, TrainSettings, Vector
+from flobc.learning.task_api.task import Examples, TrainResult, TrainSettings, Vector
 from tests.support.round_gate import wait_for_round
 
 TRAINING_S = 0.3

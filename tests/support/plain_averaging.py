@@ -7,15 +7,15 @@ import torch
 from torch import Tensor, nn
 
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.frameworks.pytorch.batches import Batch, load_batch
-from flobc.frameworks.pytorch.library_losses import build_objective
-from flobc.frameworks.pytorch.model_factory import find_dtype
-from flobc.frameworks.pytorch.objectives import Objective, count_answers
-from flobc.frameworks.pytorch.predictions import count_correct
-from flobc.frameworks.pytorch.task import TorchTask
+from flobc.learning.frameworks.pytorch.batches import Batch, load_batch
+from flobc.learning.frameworks.pytorch.library_losses import build_objective
+from flobc.learning.frameworks.pytorch.model_factory import find_dtype
+from flobc.learning.frameworks.pytorch.objectives import Objective, count_answers
+from flobc.learning.frameworks.pytorch.predictions import count_correct
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import Evaluation, Task, TrainSettings
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
-from flobc.task_api.task import Evaluation, Task, TrainSettings
 
 
 def average_plainly(task: Task, settings: ResolvedSettings) -> Evaluation:

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
 
 TOPICS = {
     "food": "bread soup cheese pasta rice cake salad butter pizza steak",

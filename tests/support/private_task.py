@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import numpy as np
 
 from examples.numpy_task import SoftmaxRegression, _predict
-from flobc.task_api.task import Examples, Vector
+from flobc.learning.task_api.task import Examples, Vector
 
 STEP_S = 0.1
 """A pace that leaves a small machine time for everything else."""

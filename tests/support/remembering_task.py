@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from flobc.task_api.task import Examples, TrainResult, TrainSettings, Vector
+from flobc.learning.task_api.task import Examples, TrainResult, TrainSettings, Vector
 from tests.support.paced_task import QUICK_S, PacedRegression
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess
-from flobc.site.overview import Overview, StudyView
+from flobc.studies.site.overview import Overview, StudyView
 from flobc_site.sandbox import find_sandbox_problem
 from tests.support.programs import find_program
 

@@ -10,12 +10,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import UpdateHeader
-from flobc.task_api.model_digest import compute_model_digest
 from tests.support.dialogue import Chain
 from tests.support.memory_stores import MemoryStates
 

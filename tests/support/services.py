@@ -20,7 +20,8 @@ from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPaylo
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.frameworks.thread_limits import prepare_worker
+from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.tasks import get_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
 from flobc.node.learning_engine import LearningEngine
@@ -41,7 +42,6 @@ from flobc.runtime.chain_metrics import StopHeight
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.log_start_position import Snapshots, Start, find_validator_start
 from flobc.runtime.study_guard import ServiceChain
-from flobc.tasks import get_task
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder
 from flobc_ledger.service import LedgerService

@@ -6,14 +6,14 @@ from typing import Any
 
 from flobc.config.parameters import read_values
 from flobc.config.run_parameters import Purpose, ResolvedSettings
+from flobc.learning.task_api.task import Task
+from flobc.learning.tasks import get_task
 from flobc.preparation.resolve import resolve
 from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams, ScoringParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
-from flobc.simulation.run_result import RunResult
-from flobc.simulation.runner import run_chain
-from flobc.task_api.task import Task
-from flobc.tasks import get_task
+from flobc.research.simulation.run_result import RunResult
+from flobc.research.simulation.runner import run_chain
 
 SIMPLE = ChainParams(
     sync=SyncParams(scheme="bap"),

@@ -3,9 +3,9 @@
 import numpy as np
 
 from flobc import Outcomes
-from flobc.results.cohort import describe_classes, describe_numbers
-from flobc.results.figures import Flow, SiteFigures
-from flobc.results.performance import measure_outcomes
+from flobc.studies.results.cohort import describe_classes, describe_numbers
+from flobc.studies.results.figures import Flow, SiteFigures
+from flobc.studies.results.performance import measure_outcomes
 
 KINDS = ("binary", "classes", "number", "survival")
 SITES = ((200, 1.2), (600, 0.8), (100, 1.5), (300, 1.0), (150, 0.6))

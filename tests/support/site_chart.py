@@ -6,7 +6,7 @@ import functools
 import json
 from typing import Any
 
-from flobc.studies.documents import encode_document
+from flobc.study_proof.documents import encode_document
 from tests.support.chart import ROOT, Item, find, helm, yaml
 from tests.support.studies import FEDERATION
 

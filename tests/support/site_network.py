@@ -1,7 +1,7 @@
 """Small servers and plans for tests of a study's network."""
 
 from flobc.host.listeners import listen
-from flobc.site.study_folder import PLAN, Plan, StudyFolder
+from flobc.studies.site.study_folder import PLAN, Plan, StudyFolder
 
 
 def echo(connection):

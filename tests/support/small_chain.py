@@ -12,14 +12,14 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, get_block
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.seeded_keys import derive_identity
 from flobc.errors import RemoteProtocolError
+from flobc.learning.task_api.task import Task
+from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from flobc.protocol.blocks import Block, Header, compute_decisions_root, compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Ready, Seal, encode_record, sign
-from flobc.task_api.task import Task
-from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 
 ROUNDS, VALIDATORS, QUORUM = 3, 4, 3
 PARAMETERS = 700

@@ -8,14 +8,14 @@ import numpy as np
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.adapters.redis.stores import LedgerStores
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Vector
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.messages import OptimizerState
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_spec import build_step_coding
-from flobc.task_api.task import Vector
 from tests.support.dialogue import build_genesis, build_params
 from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 

@@ -8,19 +8,19 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from flobc.learning.user_code.importing import compute_listing_digest
 from flobc.protocol.encoding import compute_digest, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.protocol.sync_schemes import SyncParams
-from flobc.results.figures import Flow, SiteFigures
-from flobc.studies.board import apply_record, build_board, conclude_proposal
-from flobc.studies.checks import Check
-from flobc.studies.consent import Site, SiteState, apply_board, approve, list_unpublished
-from flobc.studies.documents import decode_document, encode_document
-from flobc.studies.federation import build_card, build_federation_file
-from flobc.studies.policy import parse_policy
-from flobc.studies.records import Proposal, sign_record
-from flobc.user_code.importing import compute_listing_digest
+from flobc.studies.results.figures import Flow, SiteFigures
+from flobc.studies.rules.board import apply_record, build_board, conclude_proposal
+from flobc.studies.rules.checks import Check
+from flobc.studies.rules.consent import Site, SiteState, apply_board, approve, list_unpublished
+from flobc.studies.rules.policy import parse_policy
+from flobc.study_proof.documents import decode_document, encode_document
+from flobc.study_proof.federation import build_card, build_federation_file
+from flobc.study_proof.records import Proposal, sign_record
 from tests.support.dialogue import build_genesis
 
 NAMES = ("east", "north", "south", "west")

@@ -10,11 +10,11 @@ from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.identity import Identity
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.runner import open_stores
 from flobc.runtime.study_guard import ServiceChain
-from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import open_stores
-from flobc.studies.consent import derive_node_seed
-from flobc.studies.documents import encode_document
+from flobc.studies.rules.consent import derive_node_seed
+from flobc.study_proof.documents import encode_document
 from tests.support.small_chain import build_task
 from tests.support.studies import CODE, KEYS, NAMES, Sites, build_proposal
 

@@ -11,15 +11,15 @@ import pytest
 from flobc.errors import UnknownVersionError
 from flobc.model_export.proof import hash_files
 from flobc.protocol.blocks import Reason
+from flobc.protocol.earlier_encodings import describe_layouts, get_class
 from flobc.protocol.encoding import U16, U32, Key, compute_digest, decode, encode
-from flobc.protocol.layouts import describe_layouts, get_class
 from flobc.protocol.params import PrivacyParams
 from flobc.protocol.releases import LAYOUTS, RELEASES
 from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
-from flobc.site.directory import SiteDirectory
-from flobc.site.doctor_checks import examine_site
-from flobc.site.requests import RestoreAccount
-from flobc.studies.records import sign_record
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.doctor_checks import examine_site
+from flobc.studies.site.requests import RestoreAccount
+from flobc.study_proof.records import sign_record
 from flobc.version import __version__
 from tests.releases import later_release
 from tests.releases.checks import changed, check_files, flobc

@@ -10,7 +10,7 @@ import pytest
 
 import flobc
 from flobc.errors import UsageError
-from flobc.task_api.capabilities import CAPABILITIES
+from flobc.learning.task_api.capabilities import CAPABILITIES
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [name for name in flobc.__all__ if name != "__version__"]

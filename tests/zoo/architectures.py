@@ -14,9 +14,9 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.nn.utils import prune
 
-from flobc.frameworks.pytorch.objectives import Objective
-from flobc.frameworks.pytorch.task import TorchTask
-from flobc.task_api.task import Task, TrainSettings
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import Task, TrainSettings
 from tests.zoo import data
 
 ADAM = TrainSettings(optimizer="adam", learning_rate=0.003, batch_size=16, epochs=2)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 import numpy as np
 
-from flobc.task_api.task import DataSource, Examples, Splits
+from flobc.learning.task_api.task import DataSource, Examples, Splits
 
 TRAIN, VALIDATION, TEST = 240, 80, 160
 COUNT = TRAIN + VALIDATION + TEST

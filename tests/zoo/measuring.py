@@ -20,13 +20,13 @@ from flobc import RunSettings, __version__, run
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.frameworks.pytorch.batches import load_batch
-from flobc.frameworks.pytorch.library_losses import build_objective
-from flobc.frameworks.pytorch.model_factory import find_dtype
-from flobc.frameworks.pytorch.task import TorchTask
+from flobc.learning.frameworks.pytorch.batches import load_batch
+from flobc.learning.frameworks.pytorch.library_losses import build_objective
+from flobc.learning.frameworks.pytorch.model_factory import find_dtype
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import Evaluation, Task
 from flobc.model_export.export import export_model
 from flobc.preparation.data_shards import build_shards
-from flobc.task_api.task import Evaluation, Task
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
 from tests.zoo.architectures import ZOO, Architecture
 from tools.generated import ROOT

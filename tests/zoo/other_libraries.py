@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from flobc.task_api.task import (
+from flobc.learning.task_api.task import (
     DataSource,
     Evaluation,
     Examples,

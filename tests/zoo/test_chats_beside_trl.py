@@ -2,8 +2,8 @@
 
 import pytest
 
-from flobc.data.task_uri import CHAT_MODEL
-from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
+from flobc.learning.data.task_uri import CHAT_MODEL
+from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
 
 pytestmark = [pytest.mark.zoo, pytest.mark.slow]
 

@@ -6,7 +6,7 @@ import math
 
 import fashion_training as training
 
-from flobc.task_api.task import (
+from flobc.learning.task_api.task import (
     DataSource,
     Evaluation,
     Examples,

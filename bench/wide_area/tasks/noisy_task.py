@@ -12,8 +12,8 @@ import os
 
 import numpy as np
 
-from flobc.task_api.task import Evaluation, Examples, TrainResult, TrainSettings, Vector
-from flobc.tasks.synthetic import SyntheticOptions, TrivialTask
+from flobc.learning.task_api.task import Evaluation, Examples, TrainResult, TrainSettings, Vector
+from flobc.learning.tasks.synthetic import SyntheticOptions, TrivialTask
 
 RATE = 0.01
 NOISE = 0.02

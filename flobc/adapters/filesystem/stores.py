@@ -19,7 +19,7 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_record
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 _MODEL_SUFFIX = ".model"
 _SMALL_BYTES = 1 << 19

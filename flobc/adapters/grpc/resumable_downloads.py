@@ -12,13 +12,13 @@ import numpy as np
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.adapters.grpc.streaming import MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import MAX_MODEL_BYTES, Payload
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import MAX_CHUNKS
 from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_header
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.task import Vector
 
 T = TypeVar("T")
 

@@ -18,10 +18,10 @@ from flobc.adapters.grpc.servicers import BlobServicer, GetBest, GetCheckpoint, 
 from flobc.adapters.grpc.streaming import SERVER_OPTIONS, CertifiedBlocks
 from flobc.adapters.grpc.stubs import BLOBS, LEDGER, add_service
 from flobc.errors import UsageError
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import BlockStore, PayloadStore, Readable, StateStore
 from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.task import Vector
 
 MAX_CALLS = 4_096
 """Limit for simultaneous calls, including streams to followers. Further calls fail with RESOURCE_EXHAUSTED."""

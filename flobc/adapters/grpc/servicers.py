@@ -27,6 +27,7 @@ from flobc.adapters.grpc.streaming import (
     send_step,
 )
 from flobc.errors import UsageError
+from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import MAX_PAGE
 from flobc.ports.stores import BlockStore, PayloadStore, Readable, StateStore
 from flobc.protocol.best_model import BestModel
@@ -35,7 +36,6 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.task_api.task import Vector
 
 DEFAULT_PAGE = 100
 MAX_PAGE_BYTES = 2 * 1024 * 1024

@@ -16,10 +16,10 @@ import numpy as np
 
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import MAX_MODEL_BYTES, BlockStore, Readable
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.encoding import encode
-from flobc.task_api.task import Vector
 
 DIGEST_BYTES = 32
 PIECE_BYTES = 512 * 1024

@@ -24,6 +24,8 @@ import numpy as np
 from flobc.adapters.redis.client import RETRY_DELAY_S, RedisClient
 from flobc.adapters.redis.large_values import PagedValues
 from flobc.errors import DataError, RemoteProtocolError, TransientError
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import (
     CheckpointStore,
     ModelEntry,
@@ -41,8 +43,6 @@ from flobc.protocol.encoding import Digest, decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.task import Vector
 
 PAGE_BYTES = 512 * 1024
 _APPENDED = 1

@@ -26,7 +26,7 @@ from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 STUDY = "study.json"
 """The name of a study's proof in a directory, an export and a model's folder."""
@@ -135,7 +135,7 @@ class ChainReader(ABC):
 
     @cached_property
     def study_proof(self) -> bytes | None:
-        """The unchecked content of ``study.json``, or None. ``flobc.studies.chain_study`` checks and reads it."""
+        """The unchecked content of ``study.json``, or None. ``flobc.study_proof.chain_study`` checks and reads it."""
         return None
 
     @abstractmethod

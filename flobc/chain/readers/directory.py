@@ -30,7 +30,7 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 
 class DirectoryReader(ChainReader):

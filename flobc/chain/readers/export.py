@@ -44,15 +44,15 @@ from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
+from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
 from flobc.protocol.genesis import Genesis, decode_genesis
-from flobc.protocol.layouts import get_class
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.versions import find_release, read_format
 
 if TYPE_CHECKING:
-    from flobc.task_api.task import Vector
+    from flobc.learning.task_api.task import Vector
 
 FORMAT = "flobc-chain"
 _MAX_DIGITS = 20

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from flobc.chain.readers.base import ChainReader
 from flobc.chain.run_directory import Stores
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.task import Vector
 
 
 class StoresReader(ChainReader):

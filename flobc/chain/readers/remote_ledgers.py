@@ -15,6 +15,7 @@ from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError, VerificationError
+from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
@@ -23,7 +24,6 @@ from flobc.protocol.blocks import Block, CertifiedHeader
 from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
-from flobc.task_api.task import Vector
 
 BLOCKS_AHEAD = 8
 """How many blocks are requested in parallel when blocks are read in order. This hides the network's latency."""

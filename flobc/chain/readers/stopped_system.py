@@ -29,6 +29,7 @@ from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.readers.remote_ledgers import SystemReader
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.best_model import BestModel
@@ -38,7 +39,6 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.task_api.task import Vector
 
 _MAX_CHECKPOINT_BYTES = 1 << 28
 

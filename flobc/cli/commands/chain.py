@@ -58,8 +58,8 @@ from flobc.errors import NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
-from flobc.studies.chain_study import find_study, read_annotations
-from flobc.studies.participation import list_study_facts
+from flobc.study_proof.chain_study import find_study, read_annotations
+from flobc.study_proof.participation import list_study_facts
 from flobc.text.formatting import show_text
 
 if TYPE_CHECKING:

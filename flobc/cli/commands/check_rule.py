@@ -8,7 +8,7 @@ from flobc.cli.click_extensions import argument, command, option
 from flobc.cli.output import Console
 from flobc.config.value_types import choice, text
 from flobc.errors import FlobcError
-from flobc.experiments import rule_check
+from flobc.research.experiments import rule_check
 
 
 @command(example="check-rule mine:bulyan:f=2")

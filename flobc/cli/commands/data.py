@@ -24,18 +24,18 @@ from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import expand_path, text, whole
-from flobc.data.column_statistics import compute_statistics, merge_statistics
-from flobc.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes
-from flobc.data.download import SOURCES, fetch_data_set
-from flobc.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_chats, split_table
-from flobc.data.mnist_files import find_image_set
-from flobc.data.partitioning import parse_scheme
-from flobc.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
-from flobc.data.table_encoding import TableEncoding, read_encoding
-from flobc.data.task_uri import CHAT_FILE
 from flobc.errors import UsageError
-from flobc.task_api.task import DataSource, Examples
-from flobc.tasks import get_task
+from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
+from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes
+from flobc.learning.data.download import SOURCES, fetch_data_set
+from flobc.learning.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_chats, split_table
+from flobc.learning.data.mnist_files import find_image_set
+from flobc.learning.data.partitioning import parse_scheme
+from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
+from flobc.learning.data.table_encoding import TableEncoding, read_encoding
+from flobc.learning.data.task_uri import CHAT_FILE
+from flobc.learning.task_api.task import DataSource, Examples
+from flobc.learning.tasks import get_task
 
 
 @click.group(cls=Group)

@@ -20,9 +20,9 @@ from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
 from flobc.runtime.settings import split_addresses
-from flobc.site.directory import SECRETS
-from flobc.site.doctor_checks import examine_site
-from flobc.site.public_files import read_overview
+from flobc.studies.site.directory import SECRETS
+from flobc.studies.site.doctor_checks import examine_site
+from flobc.studies.site.public_files import read_overview
 from flobc.text.formatting import show_text
 
 EXIT_PROBLEM = 1

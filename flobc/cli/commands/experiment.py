@@ -18,9 +18,9 @@ from flobc.config.value_types import text, whole
 from flobc.errors import UsageError
 from flobc.extras import require_extras
 
-if TYPE_CHECKING:  # flobc.experiments loads torch, so the functions import it, and --help does not
-    from flobc.experiments.definition import ExperimentFile
-    from flobc.experiments.report import ExperimentSummary
+if TYPE_CHECKING:  # flobc.research.experiments loads torch, so the functions import it, and --help does not
+    from flobc.research.experiments.definition import ExperimentFile
+    from flobc.research.experiments.report import ExperimentSummary
 
 EXIT_FAILED = 1
 _VERDICTS = {True: "met", False: "NOT met", None: "open"}
@@ -55,8 +55,8 @@ def experiment(
     NAME is an experiment that --list shows. `flobc docs experiments` lists every key of FILE.yaml.
     """
     require_extras("operator", "torch")
-    from flobc.experiments.definition import list_experiments, load_experiment  # noqa: PLC0415
-    from flobc.experiments.trials import Overrides, list_trials  # noqa: PLC0415
+    from flobc.research.experiments.definition import list_experiments, load_experiment  # noqa: PLC0415
+    from flobc.research.experiments.trials import Overrides, list_trials  # noqa: PLC0415
 
     overrides = Overrides(seeds=seeds, quick=quick, rounds=rounds)
     if name is None:
@@ -72,7 +72,7 @@ def experiment(
         ]
         console.answer({"experiment": experiment_file.name, "trials": names}, "\n".join(names))
         return
-    from flobc.experiments.runner import RunOptions, build_command, run_experiment  # noqa: PLC0415 - needs matplotlib
+    from flobc.research.experiments.runner import RunOptions, build_command, run_experiment  # noqa: PLC0415 - needs matplotlib
 
     # keep results of --quick apart from full results
     folder = f"{experiment_file.name}-quick" if quick else experiment_file.name

@@ -16,8 +16,8 @@ from flobc.config.value_types import text
 from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
 from flobc.model_export.folder import is_study_folder
-from flobc.site.directory import POLICY
-from flobc.site.public_files import read_overview
+from flobc.studies.site.directory import POLICY
+from flobc.studies.site.public_files import read_overview
 
 
 @command(example="explorer ledger-0:7100 --genesis chain")
@@ -51,7 +51,7 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
 
 def _show_site(location: SiteLocation, host: str, port: int, console: Console) -> None:
     from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
-    from flobc.site.steward_pages import StewardPages  # noqa: PLC0415
+    from flobc.studies.site.steward_pages import StewardPages  # noqa: PLC0415
 
     with location.open() as client:
         name = read_overview(client).name
@@ -62,9 +62,9 @@ def _show_site(location: SiteLocation, host: str, port: int, console: Console) -
 def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
     from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
     from flobc.model_export.folder import CHAIN  # noqa: PLC0415
-    from flobc.report.results_page import render_results  # noqa: PLC0415
-    from flobc.site.steward_pages import find_result  # noqa: PLC0415
-    from flobc.site.study_export import verify_export  # noqa: PLC0415
+    from flobc.studies.page.results_page import render_results  # noqa: PLC0415
+    from flobc.studies.site.steward_pages import find_result  # noqa: PLC0415
+    from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
     results = verify_export(folder).results
     with serving_locally(partial(find_result, render_results(results)), host, port) as address:

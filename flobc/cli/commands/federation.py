@@ -21,13 +21,14 @@ from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.quorum import get_quorum
-from flobc.site.dataset_sizes import show_shares
-from flobc.site.directory import load_document
-from flobc.site.overview import Overview, PendingChange
-from flobc.site.public_files import read_overview
-from flobc.site.review import SHORT_DIGEST, SHORT_DIGITS
-from flobc.studies.documents import encode_document, explaining
-from flobc.studies.federation import (
+from flobc.studies.rules.presence import MemberPresence
+from flobc.studies.site.dataset_sizes import show_shares
+from flobc.studies.site.directory import load_document
+from flobc.studies.site.overview import Overview, PendingChange
+from flobc.studies.site.public_files import read_overview
+from flobc.studies.site.review import SHORT_DIGEST, SHORT_DIGITS
+from flobc.study_proof.documents import encode_document, explaining
+from flobc.study_proof.federation import (
     Card,
     FederationFile,
     FederationVersion,
@@ -35,7 +36,6 @@ from flobc.studies.federation import (
     build_next_version,
     validate_federation,
 )
-from flobc.studies.presence import MemberPresence
 
 _KAFKA = text("an address such as sasl_ssl://HOST:PORT", metavar="ADDRESS")
 

@@ -11,8 +11,8 @@ from flobc.cli.examples import get_example, write_example
 from flobc.cli.output import Console
 from flobc.cli.run_directories import require_unused
 from flobc.config.value_types import path, text
-from flobc.data.party_files import new_directory
 from flobc.errors import UsageError
+from flobc.learning.data.party_files import new_directory
 
 _TASK = '''"""The model and the data of {name}. Change both; everything else is up to FLoBC.
 

@@ -7,19 +7,19 @@ from collections.abc import Collection, Mapping
 
 import click
 
-from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
-from flobc.attacks.registry import ATTACKS
 from flobc.cli.click_extensions import Group
 from flobc.cli.examples import EXAMPLES
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
+from flobc.learning.tasks import get_task, shipped_names
+from flobc.learning.user_code.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
 from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values
 from flobc.protocol.params import RULES
 from flobc.protocol.sync_schemes import SCHEMES
 from flobc.protocol.trust import POLICIES
-from flobc.tasks import get_task, shipped_names
-from flobc.user_code.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
+from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
+from flobc.research.attacks.registry import ATTACKS
 
 
 @click.group("list", cls=Group)

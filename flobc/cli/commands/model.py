@@ -29,8 +29,17 @@ from flobc.cli.run_directories import check_parent_folder, require_unused
 from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import ValueType, path, whole
-from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import DataError, TransientError, UsageError
+from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_api.capabilities import (
+    DataDependentTask,
+    ExplainedTask,
+    ExportableTask,
+    PartitionedTask,
+    has_capability,
+)
+from flobc.learning.task_api.task import DataSource, Splits, Task
+from flobc.learning.tasks.task_code import get_agreed_task
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model, read_model
 from flobc.model_export.folder import BLOCKS, MANIFEST
@@ -41,18 +50,9 @@ from flobc.preparation.genesis_builder import validate_same_model
 from flobc.preparation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.capabilities import (
-    DataDependentTask,
-    ExplainedTask,
-    ExportableTask,
-    PartitionedTask,
-    has_capability,
-)
-from flobc.task_api.task import DataSource, Splits, Task
-from flobc.tasks.task_code import get_agreed_task
 
 if TYPE_CHECKING:
-    from flobc.tasks.training_overlap import Training
+    from flobc.learning.tasks.training_overlap import Training
 
 Height = int | Literal["best"] | None
 _NUMBER = whole(0)
@@ -231,7 +231,7 @@ def evaluate(
     PATH is an exported model, or a chain as for export. Without --data, the chain's task loads its test set from
     --data-dir. --data needs a model that was trained with --data.
     """
-    from flobc.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
+    from flobc.learning.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
 
     if partition_by and data is None:
         raise UsageError("--partition-by needs --data; name a table.")
@@ -273,7 +273,7 @@ def evaluate(
 
 def _read_training(export: Path, block: Block | None = None) -> Training | None:
     """Return how an exported model was trained, or None if its files do not say so. ``block`` is the model's."""
-    from flobc.tasks.training_overlap import Training  # noqa: PLC0415 - loads torch
+    from flobc.learning.tasks.training_overlap import Training  # noqa: PLC0415 - loads torch
 
     try:
         manifest = json.loads((export / MANIFEST if export.is_dir() else export.with_suffix(".json")).read_bytes())
@@ -282,7 +282,10 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
             return None
         if block is None and (export / BLOCKS).is_file():
             block = next(iter(deque(read_folder_blocks(export), maxlen=1)), None)
-        return Training(parse_data_name(options), None if block is None else read_block_figures(block))
+        if block is None:
+            return Training(parse_data_name(options))
+        stated = read_block_figures(block)
+        return Training(parse_data_name(options), tuple(stated.claims.values()), tuple(stated.losses.values()))
     except (OSError, ValueError, KeyError, TypeError, UsageError):  # the tensors alone can still be measured
         return None
 
@@ -295,7 +298,7 @@ def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
 
 def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: Splits) -> list[dict[str, Any]]:
     """Return the results of a certified model on the task's test set. **Raises** UsageError for another model."""
-    from flobc.data.site_results import measure_all  # noqa: PLC0415 - as above
+    from flobc.learning.data.site_results import measure_all  # noqa: PLC0415 - as above
 
     validate_same_model(task, reader.genesis)
     return measure_all(task, read_model(reader, height), splits.test, splits.test_groups)
@@ -329,7 +332,7 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     MODEL is the exported file or folder of a model that was trained with --data. PATH is a table with the model's
     columns, a folder of such tables, or images. A chat model answers each line of a .jsonl file.
     """
-    from flobc.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
+    from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 
     require_unused(out)
     predictions = run_model(model_file, file)

@@ -13,7 +13,7 @@ from flobc.config.parameters import Given
 from flobc.config.value_types import accept_plain, path, share, whole
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
-from flobc.simulation.scenario import find_key
+from flobc.research.simulation.scenario import find_key
 
 _SEARCH = "search"
 _OWN = ("--out", "--attackers", "--lying-validators", "--family", "--validator-family", "--trials", "--seeds")
@@ -69,8 +69,8 @@ def search_attacks(
     `flobc docs attack-search`.
     """
     require_extras("operator")
-    from flobc.experiments.attack_search.findings import REPORT, show_damage  # noqa: PLC0415 - needs the extra
-    from flobc.experiments.attack_search.search import SearchOptions, load_chain, run_search  # noqa: PLC0415
+    from flobc.research.experiments.attack_search.findings import REPORT, show_damage  # noqa: PLC0415 - needs the extra
+    from flobc.research.experiments.attack_search.search import SearchOptions, load_chain, run_search  # noqa: PLC0415
 
     check_folder(out, "--out")
     chain = load_chain(scenario, add_own_data(given, own), None)

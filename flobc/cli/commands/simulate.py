@@ -18,9 +18,9 @@ from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path
 from flobc.errors import UsageError
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
-from flobc.simulation.result_tables import JSON_NAME, SimulatedRound
-from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
-from flobc.simulation.simulate import SimulationResult, run_simulation
+from flobc.research.simulation.result_tables import JSON_NAME, SimulatedRound
+from flobc.research.simulation.scenario_loader import SimulationSpec, load_simulation
+from flobc.research.simulation.simulate import SimulationResult, run_simulation
 
 MAX_ROWS = 20
 """Number of rounds, and of trainers, that are printed. The result files contain all of them."""

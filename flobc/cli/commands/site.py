@@ -17,9 +17,9 @@ from flobc.cli.shared_options import ADDRESS, DIR, NAME
 from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
 from flobc.config.value_types import NO_SIZES, choice, digest, expand_path, path, text, whole
 from flobc.errors import UsageError
-from flobc.site.audit_log import AUDIT_LOG, read_entries
-from flobc.site.dataset_sizes import is_far, measure_size
-from flobc.site.directory import (
+from flobc.studies.site.audit_log import AUDIT_LOG, read_entries
+from flobc.studies.site.dataset_sizes import is_far, measure_size
+from flobc.studies.site.directory import (
     SECRETS,
     SiteDirectory,
     create_card,
@@ -28,10 +28,10 @@ from flobc.site.directory import (
     load_document,
     save_card,
 )
-from flobc.site.public_files import read_overview
-from flobc.site.requests import RestoreAccount
-from flobc.studies.documents import explaining
-from flobc.studies.federation import Card, validate_card
+from flobc.studies.site.public_files import read_overview
+from flobc.studies.site.requests import RestoreAccount
+from flobc.study_proof.documents import explaining
+from flobc.study_proof.federation import Card, validate_card
 
 _CLAIM = "claim:"
 """The beginning of a data set's path on Kubernetes."""

@@ -32,8 +32,8 @@ from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.participation_monitor import read_health_issues
-from flobc.studies.documents import encode_document
-from flobc.studies.participation import list_study_facts
+from flobc.study_proof.documents import encode_document
+from flobc.study_proof.participation import list_study_facts
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader

@@ -23,16 +23,17 @@ from flobc.cli.site_location import (
     site_options,
 )
 from flobc.cli.study_proposal import propose
-from flobc.data.party_files import new_directory, require_new
 from flobc.errors import DataError, UsageError
+from flobc.learning.data.party_files import new_directory, require_new
 from flobc.model_export.folder import FOLDS
 from flobc.ports.sites import SiteClient
-from flobc.site.dataset_sizes import compare_with_data
-from flobc.site.directory import MODEL
-from flobc.site.overview import Overview, StudyView
-from flobc.site.public_files import copy_results, read_outcome_proof, read_overview
-from flobc.site.requests import Approve, CheckAgain, Decline, StartNow
-from flobc.site.review import (
+from flobc.studies.rules.disclosure import describe_misfit
+from flobc.studies.site.dataset_sizes import compare_with_data
+from flobc.studies.site.directory import MODEL
+from flobc.studies.site.overview import Overview, StudyView
+from flobc.studies.site.public_files import copy_results, read_outcome_proof, read_overview
+from flobc.studies.site.requests import Approve, CheckAgain, Decline, StartNow
+from flobc.studies.site.review import (
     SHORT_DIGEST,
     SHORT_DIGITS,
     Review,
@@ -47,9 +48,8 @@ from flobc.site.review import (
     show_progress,
     show_terms,
 )
-from flobc.studies.disclosure import describe_misfit
-from flobc.studies.documents import explaining, validate_text
-from flobc.studies.records import Stop
+from flobc.study_proof.documents import explaining, validate_text
+from flobc.study_proof.records import Stop
 
 _ARRIVAL_S = 2.0
 """Ten steps of a site. A mistyped name is reported so much later."""
@@ -316,9 +316,9 @@ def stop(name: str, reason: str, location: SiteLocation, console: Console) -> No
 @site_options
 def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Console) -> None:
     """Write the results of the study NAME: a page, its tables, the sites' signed reports, the model and the chain."""
-    from flobc.report.results_page import PAGE, summarise_results  # noqa: PLC0415 - slow to import
-    from flobc.site.study_export import write_results, write_study_export  # noqa: PLC0415
-    from flobc.site.study_results import build_results, build_series_results  # noqa: PLC0415
+    from flobc.studies.page.results_page import PAGE, summarise_results  # noqa: PLC0415 - slow to import
+    from flobc.studies.site.study_export import write_results, write_study_export  # noqa: PLC0415
+    from flobc.studies.site.study_results import build_results, build_series_results  # noqa: PLC0415
 
     require_new(out)
     with location.open() as client:

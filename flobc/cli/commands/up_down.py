@@ -25,13 +25,13 @@ from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.extras import has_extra
+from flobc.learning.user_code.plugins import load_own_rules
 from flobc.ops.local.system import create_system, start_system, stop_system
 from flobc.preparation.resolve import resolve
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import get_chain_id
 from flobc.report.traffic import compute_traffic
 from flobc.text.formatting import show_count
-from flobc.user_code.plugins import load_own_rules
 
 COMMON_OPTIONS = (
     "--dir",

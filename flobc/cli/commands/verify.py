@@ -38,7 +38,7 @@ from flobc.model_export.folder import is_model_folder, is_study_folder
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
-    from flobc.studies.proof import StartedStudy
+    from flobc.study_proof.proof import StartedStudy
 
 
 @command(example="verify chain --full")
@@ -147,7 +147,7 @@ def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
 def _list_sites(study: StartedStudy | None, path: Path | None) -> tuple[SiteNodes, ...]:
     if study is None:
         return load_sites(path)
-    from flobc.studies.chain_study import build_annotations  # noqa: PLC0415
+    from flobc.study_proof.chain_study import build_annotations  # noqa: PLC0415
 
     return build_annotations(study).sites
 
@@ -159,20 +159,20 @@ def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy |
                 0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
             )
         return None
-    from flobc.studies.chain_study import find_study  # noqa: PLC0415
+    from flobc.study_proof.chain_study import find_study  # noqa: PLC0415
 
     return find_study(reader, federation)
 
 
 def _require_consented(study: StartedStudy | None, reader: ChainReader) -> None:
     if study is not None:
-        from flobc.studies.chain_study import require_consented  # noqa: PLC0415
+        from flobc.study_proof.chain_study import require_consented  # noqa: PLC0415
 
         require_consented(study, reader)
 
 
 def _advise_recomputing(study: StartedStudy) -> str:
-    from flobc.studies.recomputing import advise_recomputing  # noqa: PLC0415
+    from flobc.studies.rules.recomputing import advise_recomputing  # noqa: PLC0415
 
     return advise_recomputing(study.proposed.proposal)
 
@@ -201,7 +201,7 @@ def _verify_study_folder(
     folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console, *, full: bool
 ) -> None:
     from flobc.cli.export_report import describe_export, list_export_warnings, show_export  # noqa: PLC0415
-    from flobc.site.study_export import verify_export  # noqa: PLC0415
+    from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
     with _answering_failure(console):
         report = verify_export(folder, federation)

@@ -20,6 +20,9 @@ from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.config.directories import get_data_directory
 from flobc.errors import TransientError, UsageError
+from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.tasks.task_code import get_agreed_task, validate_same_code
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
 from flobc.preparation.data_shards import find_source
@@ -27,9 +30,6 @@ from flobc.preparation.genesis_builder import compute_first_model
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.task_api.capabilities import DataDependentTask, has_capability
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.tasks.task_code import get_agreed_task, validate_same_code
 
 ROLES = ("trainer", "validator")
 OPTIONS = "flobc/options"

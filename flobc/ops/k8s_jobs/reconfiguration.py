@@ -28,6 +28,7 @@ from flobc.chain.block_checks import read_certified_state
 from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wait_for_plan
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
+from flobc.learning.task_api.train_settings import decode_budget, decode_train_settings
 from flobc.ops.k8s_jobs.api_client import NamespaceClient
 from flobc.ops.k8s_jobs.genesis import OPTIONS, ROUNDS, create_chain, require_keys, require_same_chain, write_private
 from flobc.ops.polling import wait_until
@@ -39,7 +40,6 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import omit_agreements
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
-from flobc.task_api.train_settings import decode_budget, decode_train_settings
 
 NEXT_OPTIONS = "flobc/next-options"
 NEXT_PLAN = "flobc/next-plan"

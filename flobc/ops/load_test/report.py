@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from flobc.chain.machine_info import describe_machine
 from flobc.ops.load_test.conclusion import Limit, compute_passes, describe_conclusion, find_limit, is_equal_work
 from flobc.ops.load_test.measurement import SOURCE, Measurement, compute_percentile
 from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
 from flobc.ports.scaler import SCALED_ROLES
 from flobc.report.confidence_intervals import INTERVALS, NOT_NEGATIVE, Estimate, estimate_mean, get_interval
-from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 from flobc.report.writer import build_json, write_files
 from flobc.text.formatting import build_csv, build_table, show_count

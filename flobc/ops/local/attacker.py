@@ -5,11 +5,11 @@ The service itself contains no attack. This program reads its attacks from the s
 
 from __future__ import annotations
 
-from flobc.attacks.attacker_builder import build_attacker, fit_attack
-from flobc.attacks.registry import build_attacks
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.preparation.data_shards import build_shards
+from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
+from flobc.research.attacks.registry import build_attacks
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.__main__ import main

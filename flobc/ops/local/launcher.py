@@ -24,8 +24,8 @@ import psutil
 
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.errors import FlobcError
-from flobc.frameworks.thread_limits import renew_default_generators
 from flobc.host.process_memory import collecting_rarely
+from flobc.learning.frameworks.thread_limits import renew_default_generators
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.protocol.genesis import Genesis
 

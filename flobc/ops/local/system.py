@@ -29,9 +29,6 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import LedgerClient, is_serving
-from flobc.attacks.attacker_builder import fit_attack
-from flobc.attacks.poisoning import OmniscientAttack
-from flobc.attacks.registry import build_attacks
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,
@@ -56,8 +53,12 @@ from flobc.chain.run_directory import (
 )
 from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.data.partitioning import BY_SITE
 from flobc.errors import FlobcError, UsageError
+from flobc.learning.data.partitioning import BY_SITE
+from flobc.learning.task_api.calls import describe_missing_feedback
+from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
+from flobc.learning.task_api.task import Task
+from flobc.learning.user_code.plugins import ALLOW_VARIABLE, list_plugin_rules
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
@@ -68,12 +69,11 @@ from flobc.preparation.run_sites import list_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
+from flobc.research.attacks.attacker_builder import fit_attack
+from flobc.research.attacks.poisoning import OmniscientAttack
+from flobc.research.attacks.registry import build_attacks
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
-from flobc.task_api.calls import describe_missing_feedback
-from flobc.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
-from flobc.task_api.task import Task
 from flobc.text.formatting import show_count
-from flobc.user_code.plugins import ALLOW_VARIABLE, list_plugin_rules
 
 logger = logging.getLogger(__name__)
 

@@ -14,9 +14,9 @@ from importlib import metadata
 from pathlib import Path
 
 from flobc.errors import UsageError
-from flobc.tasks.task_code import PROJECT, find_task_code
+from flobc.learning.tasks.task_code import PROJECT, find_task_code
+from flobc.learning.user_code.importing import Code, read_requirements
 from flobc.text.did_you_mean import suggest
-from flobc.user_code.importing import Code, read_requirements
 
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
 _EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")

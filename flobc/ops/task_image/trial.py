@@ -22,13 +22,13 @@ from pathlib import Path
 
 from flobc.errors import FlobcError, describe_origin
 from flobc.host.process_memory import get_max_memory
+from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.task_api.task import Task
 from flobc.preparation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
 from flobc.preparation.genesis_builder import build_genesis
 from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
-from flobc.task_api.capabilities import ProcessTask, has_capability
-from flobc.task_api.task import Task
 
 _SERVICES = ("flobc_trainer.service", "flobc_validator.service")
 

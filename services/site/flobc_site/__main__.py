@@ -13,8 +13,8 @@ PROGRAM = "flobc-site"
 
 with exiting_without(PROGRAM, "services"):
     from flobc.adapters.filesystem.site_requests import SiteFiles
-    from flobc.site.directory import SiteDirectory, load_document
-    from flobc.studies.federation import FederationFile
+    from flobc.studies.site.directory import SiteDirectory, load_document
+    from flobc.study_proof.federation import FederationFile
     from flobc_site.proxy import build_proxy
     from flobc_site.sandbox import LocalRunner, compiling_kernels
     from flobc_site.service import exiting_on_error, run_site

@@ -19,9 +19,9 @@ from flobc.ports.topics import Topic
 from flobc.protocol.encoding import encode
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import KafkaCommand, read_settings
-from flobc.studies.board import Board, apply_record, build_board
-from flobc.studies.federation import FederationFile, split_kafka
-from flobc.studies.records import BoardRecord
+from flobc.studies.rules.board import Board, apply_record, build_board
+from flobc.study_proof.federation import FederationFile, split_kafka
+from flobc.study_proof.records import BoardRecord
 
 _READ_S = 0.1
 """The longest time for which a record waits until it is sent."""

@@ -23,31 +23,32 @@ from pydantic import TypeAdapter
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.data.task_uri import TaskUri
+from flobc.config import value_types
 from flobc.errors import DataError, FlobcError, describe_origin
-from flobc.frameworks.pytorch.device import set_device
 from flobc.host.process_memory import collecting_rarely
+from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.privacy.dp_sgd import require_gradients
+from flobc.learning.task_api.calls import assign_node, closing_task, keeps_state
+from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, has_capability
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.split_overlap import describe_overlap
+from flobc.learning.task_api.task import Splits, Task, Vector
+from flobc.learning.task_api.train_settings import decode_train_settings
+from flobc.learning.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
+from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.user_code.importing import list_unmet
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model, rehearse_export, validate_same_model
-from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.encoding import decode
-from flobc.results.figures import SiteFigures
-from flobc.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
-from flobc.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
-from flobc.studies.checks import MAX_SENTENCE, Check, Finding, Topic
-from flobc.studies.proposals import SCHEMA, find_options
-from flobc.studies.recomputing import count_update_bytes
-from flobc.studies.records import Proposal
-from flobc.task_api.calls import assign_node, closing_task, keeps_state
-from flobc.task_api.capabilities import DataDependentTask, PartitionedTask, has_capability
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.split_overlap import describe_overlap
-from flobc.task_api.task import Splits, Task, Vector
-from flobc.task_api.train_settings import decode_train_settings
-from flobc.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
-from flobc.tasks.task_code import get_agreed_task
+from flobc.studies.results.figures import SiteFigures
+from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
+from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, Topic
+from flobc.studies.rules.recomputing import count_update_bytes
+from flobc.studies.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
+from flobc.study_proof.proposals import SCHEMA, find_options
+from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_size
-from flobc.user_code.importing import list_unmet
 
 TRAIN = "train"
 VALIDATION = "validation"
@@ -150,7 +151,7 @@ class Job:
 
     def _check_table(self, options: TaskUri) -> str:
         """Compare the table with the schema, and return the digest of the study's rows."""
-        from flobc.site.table_check import TableCheck  # noqa: PLC0415 - a study with code may lack the extra data
+        from flobc.studies.site.table_check import TableCheck  # noqa: PLC0415 - a study with code may lack the extra data
 
         # The site too reads a schema that has passed. Python's limit on nesting depends on the caller; this does not.
         TypeAdapter(object).validate_json(self._proposal.schema)
@@ -166,7 +167,7 @@ class Job:
             self._warn("packages", f"The study requires {unmet}; install this version.")
         with self._examining("device"):
             for role in ("validator", "trainer"):
-                set_device(self.plan.choose_hardware(role)["FLOBC_DEVICE"])
+                _use_device(self.plan.choose_hardware(role))
         if self._proposal.keep_updates and self.plan.trains:
             needed_bytes = 2 * count_update_bytes(self._proposal)  # the validator's files, and the auditor's copy
             if needed_bytes > shutil.disk_usage(self._given).free:
@@ -240,7 +241,7 @@ class Job:
 
     def _open_task(self, part: str, role: str) -> Task:
         hardware = self.plan.choose_hardware(role)
-        set_device(hardware["FLOBC_DEVICE"])
+        _use_device(hardware)
         task = get_agreed_task(self._genesis.task, self._genesis.code)
         if has_capability(task, DataDependentTask):
             task.describe_with(find_source(self.find_data(part), self._proposal.seed))
@@ -273,6 +274,10 @@ class Job:
         is_private = self._genesis.params.privacy.noise  # a site alone needs no noise
         settings = self.task.default_settings if is_private else decode_train_settings(self._genesis.training)
         return Alone(self._first, [settings.at_round(height) for height in range(self._proposal.rounds)])
+
+
+def _use_device(hardware: dict[str, str]) -> None:
+    set_device(value_types.device().read("The device", hardware["FLOBC_DEVICE"]))
 
 
 def describe_failure(error: BaseException) -> str:

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 
 from flobc.errors import FlobcError
 from flobc.ports.sites import Assignment, Runner
-from flobc.site.directory import SiteDirectory
-from flobc.site.job_folder import JobFolder, JobPlan
-from flobc.studies.board import Board
-from flobc.studies.checks import Check, build_failure
-from flobc.studies.consent import Site, SiteState, find_exposure, list_to_check
-from flobc.studies.disclosure import Exposure, judge_check
-from flobc.studies.policy import SitePolicy
-from flobc.studies.proposals import ProposedStudy
+from flobc.studies.rules.board import Board
+from flobc.studies.rules.checks import Check, build_failure
+from flobc.studies.rules.consent import Site, SiteState, find_exposure, list_to_check
+from flobc.studies.rules.disclosure import Exposure, judge_check
+from flobc.studies.rules.policy import SitePolicy
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.job_folder import JobFolder, JobPlan
+from flobc.study_proof.proposals import ProposedStudy
 
 JOB_PREFIX = "0-check-"
 """The beginning of a job's name. No study's name begins with a digit."""

@@ -11,11 +11,8 @@ from flobc.errors import FlobcError
 from flobc.ports.sites import Assignment, Runner
 from flobc.protocol import versions
 from flobc.runtime.credentials import KafkaAccess
-from flobc.site.directory import RESULTS, SiteDirectory, SiteSecrets
-from flobc.site.job_folder import write_job_input
-from flobc.site.study_folder import Progress, StudyFolder
-from flobc.studies.board import Board
-from flobc.studies.consent import (
+from flobc.studies.rules.board import Board
+from flobc.studies.rules.consent import (
     Participation,
     SiteState,
     describe_departures,
@@ -24,11 +21,14 @@ from flobc.studies.consent import (
     record_crash,
     settle,
 )
-from flobc.studies.disclosure import build_report, is_current
-from flobc.studies.policy import SitePolicy
-from flobc.studies.proof import StartedStudy, read_proof
-from flobc.studies.recomputing import get_updates_path
-from flobc.studies.records import Consent, Status
+from flobc.studies.rules.disclosure import build_report, is_current
+from flobc.studies.rules.policy import SitePolicy
+from flobc.studies.rules.recomputing import get_updates_path
+from flobc.studies.site.directory import RESULTS, SiteDirectory, SiteSecrets
+from flobc.studies.site.job_folder import write_job_input
+from flobc.studies.site.study_folder import Progress, StudyFolder
+from flobc.study_proof.proof import StartedStudy, read_proof
+from flobc.study_proof.records import Consent, Status
 from flobc_site.jobs import JOB_PREFIX, plan_job
 
 MAX_STARTS = 4

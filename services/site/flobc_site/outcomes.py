@@ -10,11 +10,11 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
-from flobc.studies.board import Board, BoardStudy
-from flobc.studies.consent import Participation, SiteState
-from flobc.studies.proof import StudyProof, build_proof
-from flobc.studies.records import sign_record
-from flobc.studies.reports import Outcome, OutcomeProof, read_outcome
+from flobc.studies.rules.board import Board, BoardStudy
+from flobc.studies.rules.consent import Participation, SiteState
+from flobc.studies.rules.reports import Outcome, OutcomeProof, read_outcome
+from flobc.study_proof.proof import StudyProof, build_proof
+from flobc.study_proof.records import sign_record
 
 
 class OutcomeFiles:

@@ -11,8 +11,8 @@ from flobc.adapters.kubernetes.sites import ConfigMapInbox, serving_files
 from flobc.adapters.kubernetes.study_pods import PodRunner, SitePod
 from flobc.host.listeners import listen
 from flobc.ports.sites import CLOSED_PORT, PROXY_PORT
-from flobc.site.directory import POLICY, SECRETS, SiteDirectory, load_document
-from flobc.studies.federation import FederationFile
+from flobc.studies.site.directory import POLICY, SECRETS, SiteDirectory, load_document
+from flobc.study_proof.federation import FederationFile
 from flobc_site.proxy import build_proxy
 from flobc_site.service import exiting_on_error, run_site
 from flobc_site.tunnels import Tunnels

@@ -11,8 +11,8 @@ from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.errors import FlobcError
 from flobc.ports.topics import Topic
 from flobc.protocol.identity import Identity
-from flobc.studies.federation import FederationFile
-from flobc.studies.presence import MemberPresence, Presence
+from flobc.studies.rules.presence import MemberPresence, Presence
+from flobc.study_proof.federation import FederationFile
 
 _RETENTION_S = 600
 """No site reads old heartbeats. Kafka looks for expired records every five minutes, so less would gain little."""

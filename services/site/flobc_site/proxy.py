@@ -31,10 +31,10 @@ from flobc.errors import FlobcError, UsageError
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.sites import Assignment
 from flobc.ports.tls_diagnosis import connect_directly
-from flobc.site.directory import SiteDirectory
-from flobc.site.study_folder import StudyFolder
-from flobc.studies.allowed_hosts import is_allowed
-from flobc.studies.federation import FederationFile
+from flobc.studies.rules.allowed_hosts import is_allowed
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.study_folder import StudyFolder
+from flobc.study_proof.federation import FederationFile
 from flobc_site.board_link import find_kafka_access
 from flobc_site.tunnels import Tunnels
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flobc.site.audit_log import AuditLog, Entry, describe_record
-from flobc.site.requests import Request, describe_request
-from flobc.studies.board import Board
-from flobc.studies.consent import SiteState
-from flobc.studies.records import BoardRecord, Consent, Proposal, decode_body
+from flobc.studies.rules.board import Board
+from flobc.studies.rules.consent import SiteState
+from flobc.studies.site.audit_log import AuditLog, Entry, describe_record
+from flobc.studies.site.requests import Request, describe_request
+from flobc.study_proof.records import BoardRecord, Consent, Proposal, decode_body
 from flobc.text.formatting import show_count
 from flobc_site.board_link import BoardLink
 

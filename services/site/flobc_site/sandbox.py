@@ -24,9 +24,9 @@ from flobc.host.cache_directory import get_cache
 from flobc.host.listeners import listen
 from flobc.ops.local.launcher import HOST, ONE_THREAD
 from flobc.ports.sites import Assignment
-from flobc.site.directory import SiteDirectory
-from flobc.site.study_folder import NODES, StudyFolder, get_node
-from flobc.studies.policy import SitePolicy
+from flobc.studies.rules.policy import SitePolicy
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.study_folder import NODES, StudyFolder, get_node
 from flobc_site.proxy import SiteProxy
 from flobc_site.sandbox_network import SandboxNetwork
 from flobc_site.tunnels import Tunnels

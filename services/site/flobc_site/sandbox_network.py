@@ -23,7 +23,7 @@ from flobc.host.listeners import listen
 from flobc.ops.local.launcher import HOST
 from flobc.ports.sites import METRICS_ROLES, PORTS, PROXY_PORT, Assignment
 from flobc.ports.tls_diagnosis import connect_directly
-from flobc.site.study_folder import Plan, StudyFolder
+from flobc.studies.site.study_folder import Plan, StudyFolder
 from flobc_site import sandbox_entry
 from flobc_site.proxy import SiteProxy
 from flobc_site.tunnels import Tunnels

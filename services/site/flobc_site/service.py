@@ -2,7 +2,7 @@
 
 Theory of operation:
 - *In*: the board and heartbeats (Kafka), requests of commands, the policy, and the files of jobs and supervisors.
-- *State*: ``SiteState`` on disk, which ``flobc/studies/consent.py`` computes. All else can be lost at any time.
+- *State*: ``SiteState`` on disk, which ``flobc/studies/rules/consent.py`` computes. All else can be lost at any time.
 - *Out*: signed records through the ``Publisher``, starts and stops to the runner, and an overview for commands.
 - *Why it is safe*: each step stores the new state before it acts. Every action follows from the stored state, and can
   be repeated. So a site that is killed at any point resumes with the same consents and the same budget. The site never
@@ -36,33 +36,9 @@ from flobc.runtime.connection_monitor import ConnectionMonitor, list_certificate
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import EXIT_USAGE, get_exit_code
 from flobc.runtime.service_logs import set_up_logging
-from flobc.site.audit_log import AUDIT_LOG, AuditLog
-from flobc.site.delivered_files import read_result_table
-from flobc.site.directory import RESULTS, SiteDirectory
-from flobc.site.overview import (
-    OUTCOMES,
-    OVERVIEW,
-    PROPOSALS,
-    Overview,
-    StudyView,
-    describe_changes,
-    describe_datasets,
-    describe_studies,
-    list_other_versions,
-)
-from flobc.site.requests import (
-    Approve,
-    CheckAgain,
-    Decline,
-    Request,
-    StartNow,
-    decode_request,
-    describe_author,
-)
-from flobc.site.upgrade import require_no_old_study
-from flobc.studies.board import Board, apply_record, build_board, build_start, conclude_proposal
-from flobc.studies.checks import SiteMeasurement
-from flobc.studies.consent import (
+from flobc.studies.rules.board import Board, apply_record, build_board, build_start, conclude_proposal
+from flobc.studies.rules.checks import SiteMeasurement
+from flobc.studies.rules.consent import (
     Participation,
     Site,
     SiteState,
@@ -83,14 +59,44 @@ from flobc.studies.consent import (
     restore_account,
     settle,
 )
-from flobc.studies.disclosure import build_report, describe_misfit
-from flobc.studies.documents import explaining, require
-from flobc.studies.federation import FederationFile, FederationVersion, approve_version, get_expiry, validate_federation
-from flobc.studies.policy import SitePolicy
-from flobc.studies.proof import read_proof
-from flobc.studies.proposals import ProposedStudy, read_proposal
-from flobc.studies.records import BoardRecord, Proposal, RecordBody, Status, Stop, sign_record
-from flobc.studies.reports import find_reported_model
+from flobc.studies.rules.disclosure import build_report, describe_misfit
+from flobc.studies.rules.policy import SitePolicy
+from flobc.studies.rules.reports import find_reported_model
+from flobc.studies.site.audit_log import AUDIT_LOG, AuditLog
+from flobc.studies.site.delivered_files import read_result_table
+from flobc.studies.site.directory import RESULTS, SiteDirectory
+from flobc.studies.site.overview import (
+    OUTCOMES,
+    OVERVIEW,
+    PROPOSALS,
+    Overview,
+    StudyView,
+    describe_changes,
+    describe_datasets,
+    describe_studies,
+    list_other_versions,
+)
+from flobc.studies.site.requests import (
+    Approve,
+    CheckAgain,
+    Decline,
+    Request,
+    StartNow,
+    decode_request,
+    describe_author,
+)
+from flobc.studies.site.upgrade import require_no_old_study
+from flobc.study_proof.documents import explaining, require
+from flobc.study_proof.federation import (
+    FederationFile,
+    FederationVersion,
+    approve_version,
+    get_expiry,
+    validate_federation,
+)
+from flobc.study_proof.proof import read_proof
+from flobc.study_proof.proposals import ProposedStudy, read_proposal
+from flobc.study_proof.records import BoardRecord, Proposal, RecordBody, Status, Stop, sign_record
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
 from flobc_site.jobs import FRESH_S, StudyJobs
 from flobc_site.nodes import StudyNodes

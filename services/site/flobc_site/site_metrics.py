@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.ports.telemetry import Meter
-from flobc.site.overview import Overview, StudyView
+from flobc.studies.site.overview import Overview, StudyView
 
 
 def set_metrics(meter: Meter, overview: Overview) -> None:

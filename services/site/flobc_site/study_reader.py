@@ -9,11 +9,11 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
 from flobc.chain.readers.remote_ledgers import RemoteReader
+from flobc.learning.task_api.task import Vector
 from flobc.node.aggregation import is_genuine
 from flobc.node.peer_fetching import get_if_intact
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.task_api.task import Vector
 
 
 class StudyReader(RemoteReader):

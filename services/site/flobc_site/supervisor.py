@@ -35,6 +35,8 @@ from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, VerificationError
 from flobc.extras import has_extra
+from flobc.learning.task_api.calls import closing_task
+from flobc.learning.task_api.task import Vector
 from flobc.model_export.export import export_folder, read_model
 from flobc.model_export.folder import CHAIN
 from flobc.ops.local.free_ports import find_free_port
@@ -46,16 +48,24 @@ from flobc.runtime.main import EXIT_STOPPED
 from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
-from flobc.site.directory import MODEL
-from flobc.site.job_folder import MODELS
-from flobc.site.study_folder import KEPT_UPDATES, MEASUREMENT, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
-from flobc.studies.chain_study import build_annotations
-from flobc.studies.checks import MAX_SENTENCE, SiteMeasurement
-from flobc.studies.documents import decode_document
-from flobc.studies.proof import StudyProof, read_proof
-from flobc.studies.recomputing import is_recomputed
-from flobc.task_api.calls import closing_task
-from flobc.task_api.task import Vector
+from flobc.studies.rules.checks import MAX_SENTENCE, SiteMeasurement
+from flobc.studies.rules.recomputing import is_recomputed
+from flobc.studies.site.directory import MODEL
+from flobc.studies.site.job_folder import MODELS
+from flobc.studies.site.study_folder import (
+    KEPT_UPDATES,
+    MEASUREMENT,
+    NODES,
+    PLAN,
+    PROGRESS,
+    RESULT,
+    Plan,
+    Progress,
+    get_node,
+)
+from flobc.study_proof.chain_study import build_annotations
+from flobc.study_proof.documents import decode_document
+from flobc.study_proof.proof import StudyProof, read_proof
 from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
 from flobc_site.study_reader import StudyReader
 

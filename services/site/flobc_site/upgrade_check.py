@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from flobc.site.directory import SiteDirectory
-from flobc.site.upgrade import require_no_old_study
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.upgrade import require_no_old_study
 from flobc_site.service import exiting_on_error
 
 _ROOT = Path("/site")

@@ -7,7 +7,7 @@ from flobc.extras import exiting_without
 PROGRAM = "flobc-trainer"
 
 with exiting_without(PROGRAM, "services"):
-    from flobc.frameworks.thread_limits import prepare_worker
+    from flobc.learning.frameworks.thread_limits import prepare_worker
     from flobc.runtime.event_loop import EventLoop
     from flobc.runtime.main import run_service
     from flobc.runtime.settings import TrainerSettings

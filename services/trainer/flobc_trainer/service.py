@@ -25,6 +25,8 @@ from flobc.chain.invitations import find_join
 from flobc.chain.offchain_metadata import Annotations
 from flobc.errors import FlobcError, LogLostError
 from flobc.host.process_memory import keep_freed_models
+from flobc.learning.task_api.capabilities import ProcessTask, has_capability
+from flobc.learning.task_api.task import Task, Vector
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
 from flobc.node.model_download import ModelUpdater
@@ -57,8 +59,6 @@ from flobc.runtime.participation_monitor import (
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
-from flobc.task_api.capabilities import ProcessTask, has_capability
-from flobc.task_api.task import Task, Vector
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
 from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, list_used, open_storage, recall_headers
 

@@ -8,23 +8,23 @@ from math import inf
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.errors import UsageError
-from flobc.frameworks.pytorch.device import set_device
 from flobc.host.process_memory import collecting_rarely
+from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.privacy.accountant import count_affordable
+from flobc.learning.privacy.dp_sgd import require_gradients
+from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, keeps_state, prefers_many
+from flobc.learning.task_api.task import Examples, Task
+from flobc.learning.task_api.train_settings import decode_budget
+from flobc.learning.tasks.task_code import get_agreed_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext
 from flobc.ports.stores import ModelStore
 from flobc.preparation.data_shards import load_training_shards
 from flobc.preparation.genesis_builder import validate_same_model
-from flobc.privacy.accountant import count_affordable
-from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.calls import assign_node, describe_missing_feedback, keeps_state, prefers_many
-from flobc.task_api.task import Examples, Task
-from flobc.task_api.train_settings import decode_budget
-from flobc.tasks.task_code import get_agreed_task
 
 logger = logging.getLogger(__name__)
 

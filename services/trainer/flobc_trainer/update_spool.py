@@ -18,6 +18,7 @@ from flobc.adapters.filesystem.stores import (
     encode_model,
 )
 from flobc.errors import DataError, RemoteProtocolError
+from flobc.learning.task_api.task import Vector
 from flobc.node.topic_threads import find_last_headers
 from flobc.ports.stores import MAX_MODEL_BYTES, ModelStore, Payload
 from flobc.ports.topics import Topic
@@ -27,7 +28,6 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import compute_update_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.task import Vector
 
 _SIGNED = "signed"
 """Name of the folder with the last header that each trainer signed on each chain."""

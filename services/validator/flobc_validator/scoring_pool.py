@@ -22,8 +22,6 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
-from flobc.frameworks.pytorch.device import set_device
-from flobc.frameworks.thread_limits import prepare_worker
 from flobc.host.process_memory import (
     RELEASE_S,
     collecting_rarely,
@@ -32,6 +30,14 @@ from flobc.host.process_memory import (
     release_freed_memory,
 )
 from flobc.host.process_pool import ProcessPool, WorkerDied
+from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.task_api.calls import assign_node
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.task import Task
+from flobc.learning.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
+from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.user_code.plugins import allow_rules, require_rules
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels, get_payload
@@ -52,12 +58,6 @@ from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.service_logs import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
-from flobc.task_api.calls import assign_node
-from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.task import Task
-from flobc.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
-from flobc.tasks.task_code import get_agreed_task
-from flobc.user_code.plugins import allow_rules, require_rules
 
 BATCH_SIZE = 8
 """Limit for the number of updates that are scored together.

@@ -27,6 +27,9 @@ from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.errors import UsageError
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.tasks.task_code import validate_same_code
+from flobc.learning.user_code.plugins import require_rules
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, LiveFollower
 from flobc.node.payload_encryption import ReadingStores
@@ -60,9 +63,6 @@ from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME, 
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
-from flobc.task_api.model_spec import build_step_coding
-from flobc.tasks.task_code import validate_same_code
-from flobc.user_code.plugins import require_rules
 from flobc_validator.best_model_keeper import BestModelKeeper
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers

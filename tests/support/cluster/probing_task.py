@@ -12,7 +12,7 @@ from pathlib import Path
 from torch import nn
 
 from flobc import Splits, TorchTask, TrainSettings, read_examples, split_three_ways
-from flobc.task_api.task import DataSource, Examples, TrainResult, Vector
+from flobc.learning.task_api.task import DataSource, Examples, TrainResult, Vector
 
 WORK = Path("/study/work")
 FREE_ROUNDS = 2

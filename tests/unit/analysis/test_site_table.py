@@ -9,10 +9,10 @@ from flobc import TorchTask, TrainSettings, run
 from flobc.analysis.problem_notices import BlockSymptoms, find_notices, list_site_warnings
 from flobc.analysis.site_table import BlockFigures, SiteTotals, list_cells
 from flobc.chain.offchain_metadata import SiteNodes
+from flobc.learning.task_api.task import DataSource
+from flobc.learning.tasks import get_task
+from flobc.learning.tasks.models import build_mlp
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
-from flobc.task_api.task import DataSource
-from flobc.tasks import get_task
-from flobc.tasks.models import build_mlp
 
 SITES = [SiteNodes(name, bytes([at]) * 32, bytes([9 - at]) * 32) for at, name in enumerate(("east", "north", "west"))]
 WEST = SITES[2].trainer

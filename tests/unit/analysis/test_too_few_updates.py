@@ -7,7 +7,7 @@ from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
-from flobc.results.methods import describe_training
+from flobc.studies.results.methods import describe_training
 
 
 @pytest.mark.parametrize(("scoring", "attack"), [("joint", "nan"), ("alone", "sign_flip"), ("none", "nan")])

@@ -20,8 +20,8 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
+from flobc.learning.task_api.task import Vector
 from flobc.protocol.blocks import Block
-from flobc.task_api.task import Vector
 from tests.support.s3_server import bucket, s3_address
 from tests.support.small_chain import build_chain, get_validators
 from tests.unit.chain.test_pruned_chain import PrunedReader

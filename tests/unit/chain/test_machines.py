@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from flobc.chain.machine_info import describe_machine
 from flobc.chain.run_directory import MACHINES, record_machine
-from flobc.report.machine_info import describe_machine
 
 
 def test_each_machine_is_recorded_once(tmp_path: Path) -> None:

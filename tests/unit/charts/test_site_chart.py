@@ -11,10 +11,10 @@ import pytest
 
 from flobc.adapters.kubernetes.study_pods import JOB_LABEL
 from flobc.ports.sites import CLOSED_PORT, PROXY_PORT
-from flobc.site.directory import SiteDirectory, create_site
-from flobc.studies.documents import encode_document
-from flobc.studies.federation import Change, build_card, build_next_version
-from flobc.studies.policy import parse_policy
+from flobc.studies.rules.policy import parse_policy
+from flobc.studies.site.directory import SiteDirectory, create_site
+from flobc.study_proof.documents import encode_document
+from flobc.study_proof.federation import Change, build_card, build_next_version
 from flobc_site.pod import build_parser
 from tests.support.chart import CHART, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
 from tests.support.cluster.policies import list_rules

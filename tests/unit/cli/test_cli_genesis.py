@@ -11,8 +11,8 @@ from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.commands import up_down
 from flobc.cli.main import main
+from flobc.learning.task_api.train_settings import decode_budget
 from flobc.protocol.genesis import get_chain_id
-from flobc.task_api.train_settings import decode_budget
 
 SMALL = ["--task", "synthetic", "--trainers", "3", "--validators", "4", "--seed", "7", "--quiet"]
 

@@ -42,7 +42,7 @@ def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str
 def test_a_command_loads_only_what_it_needs(command: str, needed: set[str], tmp_path: Path) -> None:
     """Imports are most of these commands' time."""
     costly = {"torch", "sklearn", "numba", "numpy", "pydantic", "rich", "yaml", "grpc", "psutil", "packaging", "nacl"}
-    costly |= {"cryptography.x509", "flobc.chain", "flobc.simulation", "flobc.studies"}
+    costly |= {"cryptography.x509", "flobc.chain", "flobc.research.simulation", "flobc.studies"}
     if "chain" in command:
         build_chain(tmp_path / "chain")
     code = "import sys; from flobc.cli.main import main; assert main() == 0; print(*sys.modules)"
@@ -90,7 +90,7 @@ def test_data_list_knows_what_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "mnist").mkdir()
-    monkeypatch.setattr("flobc.data.mnist_files.SYSTEM_DATA_SETS", tmp_path / "system")
+    monkeypatch.setattr("flobc.learning.data.mnist_files.SYSTEM_DATA_SETS", tmp_path / "system")
     monkeypatch.setenv("FLOBC_DATA_DIR", str(tmp_path))
     assert main(["data", "list", "--json"]) == 0
     listed = json.loads(capsys.readouterr().out)

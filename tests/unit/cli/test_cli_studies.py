@@ -14,8 +14,8 @@ import pytest
 from flobc.analysis.site_table import SiteRow, SiteTable
 from flobc.cli.main import main
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.site.requests import Approve
-from flobc.studies.proposals import SCHEMA
+from flobc.studies.site.requests import Approve
+from flobc.study_proof.proposals import SCHEMA
 from tests.support.memory_sites import STANDING, memory_sites
 from tests.support.studies import CODE, GENESIS, NAMES
 from tests.support.waiting import wait_until

@@ -8,7 +8,7 @@ from flobc.cli.main import main
 
 TASK = """
 import numpy as np
-from flobc.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
+from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 
 class Task:
     name, default_settings = "own", TrainSettings()

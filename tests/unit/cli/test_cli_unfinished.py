@@ -10,8 +10,8 @@ from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
 from flobc.cli.run_execution import find_unfinished
+from flobc.learning.tasks import get_task
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.tasks import get_task
 from tests.support.settings import make_settings
 
 SETTINGS = make_settings(task="synthetic:parameters=10", trainers=1, validators=1, rounds=2)

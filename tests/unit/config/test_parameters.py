@@ -21,11 +21,11 @@ from flobc.config.parameters import (
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.yaml_loader import parse_document
 from flobc.errors import UsageError
+from flobc.learning.task_api.train_settings import TrainSettings
 from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values, resolve
 from flobc.protocol.parameter_fields import declare, validate_parameters
-from flobc.simulation.scenario import Scenario
-from flobc.task_api.train_settings import TrainSettings
+from flobc.research.simulation.scenario import Scenario
 from tests.support.command_line import list_commands, parse_parameters
 from tests.support.settings import resolve_keywords
 from tools.docs import PAGE, build_page

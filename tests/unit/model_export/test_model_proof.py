@@ -13,12 +13,12 @@ from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, VerificationError
-from flobc.frameworks.tensor_files import TensorReport, compare_tensors
+from flobc.learning.frameworks.tensor_files import TensorReport, compare_tensors
+from flobc.learning.task_api.model_files import compute_file_digest
+from flobc.learning.task_api.task import compute_tensor_digest
 from flobc.model_export.export import export_folder
 from flobc.model_export.proof import hash_files, verify_model
 from flobc.protocol.genesis import ModelSpec, TensorSpec
-from flobc.task_api.model_files import compute_file_digest
-from flobc.task_api.task import compute_tensor_digest
 from tests.support.small_chain import flip_byte
 
 CHAINS = Path(__file__).parents[2] / "chains"

@@ -9,12 +9,12 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.adapters.memory_stores import MemoryModels
+from flobc.learning.task_api.capabilities import BatchedTask, has_capability
+from flobc.learning.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.task_api.capabilities import BatchedTask, has_capability
-from flobc.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.settings import make_settings
 

@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.memory_stores import MemorySeals
+from flobc.learning.task_api.task import Evaluation
 from flobc.node.learning_engine import to_micros
 from flobc.protocol.messages import Ready, Seal, VoteBatch, decode_record
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
-from flobc.task_api.task import Evaluation
 from tests.support.crashes import Killed
 from tests.support.embedded import Simulation, build_settings
 

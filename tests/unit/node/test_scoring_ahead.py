@@ -4,13 +4,13 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
+from flobc.learning.tasks import get_task
 from flobc.node import validator_jobs as scoring
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.validator_jobs import LocalScorer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.simulation import memory_budget
-from flobc.tasks import get_task
+from flobc.research.simulation import memory_budget
 from tests.support.dialogue import digest
 from tests.support.settings import make_settings
 

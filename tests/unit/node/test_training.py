@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from flobc.errors import UsageError
+from flobc.learning.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
+from flobc.learning.tasks import get_task
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, finish_training, train_updates
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
-from flobc.tasks import get_task
 from tests.support.settings import make_settings
 
 SETTINGS = make_settings(task="synthetic:parameters=1000", chunk_size=300)

@@ -2,9 +2,9 @@ import numpy as np
 import pytest
 
 from flobc.errors import LocalProtocolError
+from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.numerics.flat_vectors import Layout, build_candidate, check_model, find_fault
 from flobc.protocol.merkle import merkle_root
-from flobc.task_api.model_digest import compute_model_digest
 
 TINY = 2.0**-126
 

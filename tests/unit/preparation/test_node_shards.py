@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
 from flobc.preparation.data_shards import build_shards, load_validation_shard
+from flobc.research.simulation.scenario_loader import read_simulation
 from flobc.runtime.settings import ValidatorSettings
-from flobc.simulation.scenario_loader import read_simulation
-from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
 from tests.support.settings import make_settings
 
 ROWS = np.arange(240)

@@ -18,14 +18,14 @@ from flobc.chain.run_directory import load_genesis, load_height, load_settings
 from flobc.cli.commands import up_down
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS, read_values, spell
-from flobc.experiments.definition import read_experiment
-from flobc.experiments.trials import Overrides, list_trials
 from flobc.ops.load_test.plan import read_plan
 from flobc.ops.local.system import create_system
 from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import change_params, resolve
 from flobc.protocol import plugin_rules
 from flobc.protocol.params import ChainParams
+from flobc.research.experiments.definition import read_experiment
+from flobc.research.experiments.trials import Overrides, list_trials
 from tests.support.chart import get_pod, refuse, render
 from tests.support.command_line import parse_parameters
 from tests.support.settings import resolve_keywords

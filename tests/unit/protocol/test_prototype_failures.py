@@ -9,7 +9,7 @@ from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.messages import Fault, compute_update_id
 from flobc.protocol.trust import TRUST_ONE
-from flobc.simulation.result_tables import explain_stop
+from flobc.research.simulation.result_tables import explain_stop
 from tests.support.dialogue import Chain, build_params, digest, identity
 from tests.support.replica import Replica, run
 

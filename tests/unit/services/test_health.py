@@ -19,6 +19,7 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, TransientError
+from flobc.learning.tasks import get_task
 from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.preparation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
@@ -30,7 +31,6 @@ from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
 from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues, Participation, compute_quiet_span
 from flobc.runtime.settings import ValidatorSettings
-from flobc.tasks import get_task
 from flobc_validator.scoring_pool import ScoringProcesses, _explain, _Worker
 from tests.support.dialogue import Chain, build_params
 from tests.support.gappy_task import TRAINING_PLACE

@@ -10,6 +10,10 @@ import pytest
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import UsageError
+from flobc.learning.privacy.accountant import count_updates
+from flobc.learning.privacy.secret_seed import get_public_seed
+from flobc.learning.task_api.task import DataSource
+from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -19,15 +23,11 @@ from flobc.node.trainer import TrainerNode, TrainerSpec
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.ports.stores import Payload
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
-from flobc.privacy.accountant import count_updates
-from flobc.privacy.secret_seed import get_public_seed
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Status
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.task import DataSource
-from flobc.task_api.train_settings import decode_train_settings
 from flobc_trainer.task_setup import build_learning, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
 from tests.support.settings import make_settings

@@ -15,6 +15,7 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError, TransientError, UsageError
+from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.validator_jobs import LocalScorer
 from flobc.preparation.data_shards import build_shards
@@ -22,7 +23,6 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.settings import ValidatorSettings
-from flobc.tasks import get_task
 from flobc_validator.scoring_pool import ScoringProcesses
 from tests.support.dialogue import digest
 from tests.support.settings import make_settings

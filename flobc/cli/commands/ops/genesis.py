@@ -22,10 +22,10 @@ from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
+from flobc.learning.task_api.task import Task
 from flobc.ops.local.system import create_system
 from flobc.preparation.resolve import resolve, set_members
 from flobc.protocol.genesis import get_chain_id
-from flobc.task_api.task import Task
 
 _MAX_KEY_BYTES = 4_096
 COMMON_OPTIONS = (

@@ -28,20 +28,20 @@ from flobc.cli.shared_options import PATH, match_sizes
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import NO_TRAINERS, digest, names, path
 from flobc.errors import DataError, UsageError
+from flobc.learning.task_api.train_settings import (
+    TrainSettings,
+    decode_train_settings,
+    list_train_settings,
+)
+from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.user_code.plugins import require_rules
 from flobc.preparation.genesis_builder import warn_of_single_step
 from flobc.preparation.resolve import change_params, change_training
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import compute_digest
-from flobc.task_api.train_settings import (
-    TrainSettings,
-    decode_train_settings,
-    list_train_settings,
-)
-from flobc.tasks.task_code import get_agreed_task
 from flobc.text.formatting import show_count
-from flobc.user_code.plugins import require_rules
 
 
 @click.group(cls=Group)

@@ -12,13 +12,13 @@ from flobc.chain.local_system_directory import SystemPlan, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, save_genesis_and_settings
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
+from flobc.learning.tasks import get_task
 from flobc.ops.load_test.local_scaler import LocalScaler
 from flobc.ops.local.system import INVITATION
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal, sign
 from flobc.protocol.params import AdmissionParams
-from flobc.tasks import get_task
 from tests.support.dialogue import OPERATOR, identities
 from tests.support.settings import SIMPLE, make_settings
 

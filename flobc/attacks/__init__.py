@@ -1,5 +1,0 @@
-"""Attacks for experiments. Each wraps an honest trainer or validator, and no service imports one.
-
-An attack is written ``NAME:key=value,key=value@FRACTION``. For instance, with ``gaussian:std=0.05@0.3`` 30 % of the
-trainers add noise. ``NAME`` can also be a user's class, as ``module:Class``.
-"""

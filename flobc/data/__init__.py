@@ -1,1 +1,0 @@
-"""Read, split and download data sets."""

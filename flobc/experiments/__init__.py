@@ -1,1 +1,0 @@
-"""Experiments: many simulations with several seeds, and a report about them."""

@@ -1,1 +1,0 @@
-"""Tasks from the objects of other libraries: PyTorch modules, models of Hugging Face, and Flower apps."""

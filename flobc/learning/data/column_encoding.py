@@ -1,0 +1,322 @@
+"""Recognise what the columns of a table hold, and turn their cells into numbers.
+
+===========  =======================================================  ==============================================
+kind         recognised by                                            becomes
+===========  =======================================================  ==============================================
+``number``   every cell is a number, a time of day or a duration      one column, standardised
+``date``     every cell is a date or a time                           the time, standardised, and the season
+``category`` texts that repeat                                        a column of 0 and 1 per frequent value
+``text``     the column that a pretrained model reads                 tokens, by the model's tokenizer
+``unused``   empty, constant, row numbers, names, or the user's wish  nothing
+===========  =======================================================  ==============================================
+
+Missing cells of a number or date become the mean. If more than one in twenty is missing, a further column marks them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Literal, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.csv_tables import Table, is_row_number_column
+
+Kind = Literal["number", "date", "category", "text", "unused"]
+Numbers = npt.NDArray[np.float64]
+Result = TypeVar("Result")
+
+MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
+NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
+"""In a column of texts, words such as "none" are a value like any other."""
+FREE_TEXT = "different in nearly every row, as names and free text are"
+CONSTANT = "the same in every row"
+EMPTY = "empty"
+GROUPED = "named by --group-by"
+"""A column with this reason also decides how rows are divided, wherever the encoding is used."""
+MAX_VALUES = 50
+"""Number of frequent values of a category that get a column of their own."""
+_MOSTLY = 0.9
+"""If this share of the cells are numbers, and there are many different ones, the other cells are mistakes."""
+_FEW = 10
+"""In fewer cells, texts that do not repeat may still be categories."""
+FEW_GAPS = 0.05
+_LARGEST = 10.0
+"""Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
+_FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y")
+_TIMES = ("", " %H:%M", " %H:%M:%S")
+_DAY_S = 86_400.0
+HOURS = "hours"
+_HOURS = re.compile(r"(?:([+-]?\d+) days?,? )?([+-]?)(\d+):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?")
+"""A time of day, or a duration as Python and pandas write it, such as ``2 days, 3:30:00`` or ``-1 days +23:00:00``."""
+_WORD = re.compile(r"[^\W\d]{2}")
+_WORDS = re.compile(r"\S\s+\S")
+_THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d*)?")
+
+
+@dataclass(frozen=True)
+class Column:
+    """How one column is encoded. The fields after ``kind`` depend on it.
+
+    - number, date: ``mean`` and ``scale`` (a date's are in days), and whether a further column marks ``gaps``.
+    - number: the ``format`` is ``hours`` for times of day and durations.
+    - date: the ``format`` of :func:`datetime.strptime`, or ``iso``.
+    - category: the ``values`` that get a column each.
+    - unused: the reason ``why``.
+    """
+
+    name: str
+    kind: Kind
+    mean: float = 0.0
+    scale: float = 1.0
+    gaps: bool = False
+    format: str = ""
+    values: tuple[str, ...] = ()
+    why: str = ""
+
+    @property
+    def width(self) -> int:
+        """Number of columns that the model gets for this one."""
+        own = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "unused": 0}
+        return own[self.kind] + self.gaps
+
+    def describe(self) -> str:
+        """Return for people how the column is encoded."""
+        marked = "; missing ones are marked" if self.gaps else ""
+        if self.kind == "number":
+            unit = f" {self.format}" if self.format else ""
+            return f"mean {self.mean:g}{unit}, standard deviation {self.scale:g}{unit}{marked}"
+        if self.kind == "date":
+            return f"time and season{marked}"
+        if self.kind == "text":
+            return "tokens of a pretrained model"
+        shown = ", ".join(value or "(missing)" for value in self.values[:4])
+        return self.why or f"{len(self.values)} values: {shown}{', ...' if len(self.values) > 4 else ''}"
+
+
+def recognise(table: Table, name: str) -> Column:
+    """Return what a column holds, without the values that :func:`fit` finds in the training data.
+
+    **Raises** DataError that names line and column if a few cells do not fit the others.
+    """
+    values = set(table.columns[name])
+    if len(values) <= 1:
+        return Column(name, "unused", why=CONSTANT if any(map(normalise, values)) else EMPTY)
+    return recognise_kind(table, name)
+
+
+def recognise_kind(table: Table, name: str) -> Column:
+    """Like :func:`recognise`, but a column with only one value also gets the kind of that value."""
+    cells = table.columns[name]
+    counts = {cell: count for cell, count in Counter(cells).items() if cell.lower() not in MISSING}
+    present = sum(counts.values())
+    different = len(counts)
+    numbers = parse_numbers(cells, table.decimal)
+    wrong = _find_wrong(cells, numbers)
+    if not wrong:
+        is_key = not np.isnan(numbers).any() and is_row_number_column(name, numbers)
+        return Column(name, "unused", why="numbers the rows") if is_key else Column(name, "number")
+    if len(wrong) <= (1 - _MOSTLY) * present and different - len({cells[row] for row in wrong}) > 10:
+        raise DataError(
+            f"{table.locate(wrong[0])} has {cells[wrong[0]]!r} in column {name!r}, where nearly all other values are "
+            "numbers; correct it, or leave it empty."
+        )
+    if not _find_wrong(cells, parse_hours(cells)):
+        return Column(name, "number", format=HOURS)
+    cell_format = _find_format(table, name, [cell for cell in counts if cell.lower() not in NO_NUMBER])
+    if cell_format is not None:
+        return Column(name, "date", format=cell_format)
+    if present >= _FEW and different > present * (_MOSTLY if different <= MAX_VALUES else 0.5):
+        return Column(name, "unused", why=FREE_TEXT)
+    return Column(name, "category")
+
+
+def find_text_column(table: Table, names: Sequence[str]) -> str:
+    """Return which of the columns ``names`` holds free text. **Raises** DataError if none or several do."""
+    cells = {name: [cell for cell in table.columns[name] if cell.lower() not in MISSING] for name in names}
+    worded = [name for name in names if _is_mostly(cells[name], _WORD)]
+    varied = [name for name in worded if 2 * len(set(cells[name])) > len(cells[name])]
+    spaced = [name for name in worded if _is_mostly(cells[name], _WORDS)]
+    found = [name for name in varied if name in spaced] or spaced or varied or (worded if len(names) == 1 else [])
+    if len(found) != 1:
+        problem = "several columns" if found else "no column"
+        raise DataError(
+            f"{table.name} has {problem} of free text for the pretrained model; name one with --text: "
+            f"{', '.join((found or list(names))[:20])}."
+        )
+    return found[0]
+
+
+def _is_mostly(cells: Sequence[str], pattern: re.Pattern[str]) -> bool:
+    return 2 * sum(pattern.search(cell) is not None for cell in cells) > len(cells)
+
+
+def fit(column: Column, table: Table) -> Column:
+    """Return the column with the values that the encoding takes from ``table``, which holds only training data."""
+    cells = table.columns[column.name]
+    if column.kind == "category":
+        counts: Counter[str] = Counter()
+        for cell, count in Counter(cells).items():
+            counts[normalise(cell)] += count
+        frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
+        return Column(column.name, "category", values=tuple(sorted(frequent)))
+    if column.kind in ("text", "unused"):
+        return column
+    numbers = read_numbers(column, table)
+    known = numbers[~np.isnan(numbers)]
+    if len(known) == 0:
+        return Column(column.name, "unused", why=f"{EMPTY} in the training data")
+    # six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding
+    mean, scale = (float(f"{value:.6g}") for value in (known.mean(), known.std()))
+    gaps = len(numbers) - len(known) > FEW_GAPS * len(numbers)
+    return Column(column.name, column.kind, mean, scale or 1.0, gaps, column.format)
+
+
+def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
+    """Return the numbers that the model gets for a column. **Shapes**: (N, column.width). **Raises** DataError."""
+    if column.kind == "unused":
+        return np.empty((len(table), 0), dtype=np.float32)
+    if column.kind == "category":
+        indices = {value: index for index, value in enumerate(column.values)}
+        one_hot = np.zeros((len(table), len(indices) + 1), dtype=np.float32)
+        chosen = map_cells(table.columns[column.name], lambda cell: indices.get(normalise(cell), len(indices)))
+        one_hot[np.arange(len(table)), chosen] = 1.0  # the last column is for unknown values, and is dropped
+        return one_hot[:, :-1]
+    numbers = read_numbers(column, table)
+    missing = np.isnan(numbers)
+    parts = [np.clip((numbers - column.mean) / column.scale, -_LARGEST, _LARGEST)]
+    if column.kind == "date":
+        angle = numbers * (2 * np.pi / 365.2425)
+        parts += [np.sin(angle), np.cos(angle)]
+    one_hot = np.where(missing, 0.0, np.stack(parts)).T.astype(np.float32)
+    return np.column_stack([one_hot, missing.astype(np.float32)]) if column.gaps else one_hot
+
+
+def count_changes(column: Column, table: Table) -> dict[str, int]:
+    """Return how many cells :func:`encode` changes, by a description of the change. **Raises** DataError."""
+    if column.kind in ("text", "unused"):
+        return {}
+    if column.kind == "category":
+        unknown = map_cells(table.columns[column.name], lambda cell: normalise(cell) not in column.values)
+        return {"rare or new categories, ignored": sum(unknown)}
+    distances = np.abs(read_numbers(column, table) - column.mean) / column.scale
+    return {
+        "missing values, replaced by the mean": int(np.isnan(distances).sum()),
+        f"outliers, cut at {_LARGEST:g} standard deviations": int((distances > _LARGEST).sum()),
+    }
+
+
+def normalise(cell: str) -> str:
+    """Return the value of a category: the text itself, without different spellings of missing values."""
+    return "" if cell.lower() in MISSING else cell
+
+
+def read_numbers(column: Column, table: Table) -> Numbers:
+    """Return a column's numbers, or its times in days; NaN where they are missing. **Raises** DataError."""
+    cells = table.columns[column.name]
+    if column.format == HOURS:
+        numbers = parse_hours(cells)
+    elif column.kind == "date":
+        numbers = parse_dates(cells, column.format)
+    else:
+        numbers = parse_numbers(cells, table.decimal)
+    for row in _find_wrong(cells, numbers):
+        raise DataError(
+            f"{table.locate(row)} has {cells[row]!r} in column {column.name!r}, not a "
+            f"{'time' if column.format == HOURS else column.kind}; correct it, or leave it empty."
+        )
+    return numbers
+
+
+def _find_wrong(cells: Sequence[str], numbers: Numbers) -> list[int]:
+    """Return the rows whose cell is neither missing nor has a number."""
+    rows = np.flatnonzero(np.isnan(numbers)).tolist()
+    wrong = {cell for cell in {cells[row] for row in rows} if cell.lower() not in NO_NUMBER}
+    return [row for row in rows if cells[row] in wrong] if wrong else []
+
+
+def parse_numbers(cells: Sequence[str], decimal: str = ".") -> Numbers:
+    """Return the cells as numbers. Cells without a finite number become NaN.
+
+    ``1,234.5``, ``12 %`` and ``$5`` are numbers too. With the decimal sign ``,`` so is ``3,14``.
+    """
+    try:
+        numbers = np.fromiter(map(float, cells), np.float64, len(cells))
+    except ValueError:
+        numbers = _parse_each(cells, lambda cell: _parse_number(cell, decimal))
+    return np.where(np.abs(numbers) <= np.finfo(np.float32).max, numbers, np.nan)
+
+
+def _parse_each(cells: Sequence[str], parse: Callable[[str], float]) -> Numbers:
+    return np.array(map_cells(cells, parse), dtype=np.float64)
+
+
+def map_cells(cells: Sequence[str], function: Callable[[str], Result]) -> list[Result]:
+    """Return ``function(cell)`` for each cell. It is called only once for equal cells."""
+    known = {cell: function(cell) for cell in set(cells)}
+    return [known[cell] for cell in cells]
+
+
+def _parse_number(cell: str, decimal: str) -> float:
+    text = cell.strip("$€£% ")
+    if decimal == ",":
+        text = text.replace(".", "").replace(",", ".") if "," in text else text
+    elif _THOUSANDS.fullmatch(text):
+        text = text.replace(",", "")
+    try:
+        return float(text) if "_" not in text else np.nan
+    except ValueError:
+        return np.nan
+
+
+def parse_hours(cells: Sequence[str]) -> Numbers:
+    """Return times of day and durations, such as ``23:59`` or ``2 days, 3:30:00``, in hours. Other cells become NaN."""
+    return _parse_each(cells, _parse_hours)
+
+
+def _parse_hours(cell: str) -> float:
+    match = _HOURS.fullmatch(cell)
+    if match is None:
+        return np.nan
+    days, sign, hours, minutes, seconds = match.groups()
+    time = int(hours) + int(minutes) / 60 + float(seconds or 0) / 3600
+    return 24.0 * int(days or 0) + (-time if sign == "-" else time)
+
+
+def parse_dates(cells: Sequence[str], form: str) -> Numbers:
+    """Return the cells as days since 1970, by a format of :func:`_find_format`; NaN for a cell that does not fit."""
+    return _parse_each(cells, lambda cell: _parse_date(cell, form))
+
+
+def _parse_date(cell: str, form: str) -> float:
+    try:
+        moment = datetime.fromisoformat(cell) if form == "iso" else datetime.strptime(cell, form)
+    except ValueError:
+        return np.nan
+    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() / _DAY_S
+
+
+def _find_format(table: Table, name: str, present: Iterable[str]) -> str | None:
+    """Return the format of a column of dates, or None for other texts.
+
+    **Raises** DataError if day and month cannot be told apart.
+    """
+    different = sorted(set(present))
+    forms = ["iso", *(f"{form}{time}" for form in _FORMATS for time in _TIMES)]
+    fitting = [form for form in forms if not np.isnan(_parse_date(different[0], form))]
+    fitting = [form for form in fitting if not np.isnan(parse_dates(different, form)).any()]
+    if len(fitting) > 1:
+        first, other = (parse_dates(different, form) for form in fitting[:2])
+        unclear = np.flatnonzero(first != other)
+        if len(unclear):
+            raise DataError(
+                f"The column {name!r} of {table.name} has dates such as {different[unclear[0]]}, in which day and "
+                "month cannot be told apart; write them as 2024-12-31."
+            )
+    return fitting[0] if fitting else None

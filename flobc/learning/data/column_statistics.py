@@ -1,0 +1,243 @@
+"""Build one schema for several parties from statistics that each computes on its own table. No rows are pooled.
+
+A party's statistics describe its training rows: for numbers and dates the count, mean and variance, and for categories
+how often each value occurs. From them follow the same means, deviations and frequent values as from all rows together,
+except that no party reports rare values, sparse columns or dominant outliers (:mod:`~flobc.learning.data.disclosure`).
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import floor, isclose, sqrt
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import (
+    CONSTANT,
+    EMPTY,
+    FEW_GAPS,
+    GROUPED,
+    MAX_VALUES,
+    Column,
+    normalise,
+    read_numbers,
+    recognise_kind,
+)
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.disclosure import Persons, winsorise
+from flobc.learning.data.schema_checks import Spread, compare_numbers, compare_values, shorten
+from flobc.learning.data.table_encoding import Label, TableEncoding
+
+FORMAT = "flobc-statistics-1"
+_DOMINANCE = 0.9
+"""If a few persons cause this share of a variance, it reveals their values. Statistical offices use 0.8 to 0.9."""
+
+
+@dataclass(frozen=True)
+class _Summary:
+    """What one party says about a column. ``count`` is the number of cells that are not missing."""
+
+    file: str
+    column: Column
+    rows: int
+    count: int
+    mean: float
+    variance: float
+    values: Mapping[str, int]
+
+
+_Party = tuple[_Summary, dict[str, _Summary], list[str]]
+"""A party's label, its columns by name, and its classes."""
+
+
+def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, Any]:
+    """Return the statistics of a party's training rows as JSON data. ``encoding`` is the party's own."""
+    label = encoding.label
+    persons = Persons(training, encoding)
+    return {
+        "format": FORMAT,
+        "rows": len(training),
+        **({"split_by": encoding.split_by} if encoding.split_by else {}),
+        "classes": list(label.classes),
+        "label": _summarise(Column(label.name, "unused" if label.classes else "number"), persons),
+        "columns": [_summarise(column, persons) for column in encoding.columns],
+    }
+
+
+def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
+    table = persons.table
+    if column.why == CONSTANT:  # it may differ at other parties
+        column = recognise_kind(table, column.name)
+    summary: dict[str, Any] = {"name": column.name, "kind": column.kind, "format": column.format, "why": column.why}
+    if column.kind == "category":
+        counts = Counter(map(normalise, table.columns[column.name]))
+        rare = persons.find_rare(map(normalise, table.columns[column.name]))
+        summary["values"] = {value: count for value, count in sorted(counts.items()) if value not in rare}
+    elif column.kind in ("number", "date"):
+        numbers = read_numbers(column, table)
+        known = numbers[~np.isnan(numbers)]
+        cut = winsorise(numbers, persons.numbers, persons.min_patients)[~np.isnan(numbers)]
+        if not np.isnan(cut).all():
+            known = cut if cut.var() < (1 - _DOMINANCE) * known.var() else known
+            summary |= {"count": len(known), "mean": float(known.mean()), "variance": float(known.var())}
+    return summary
+
+
+def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
+    """Return the encoding for the parties that wrote these files, and warnings about other codes or units.
+
+    **Raises** DataError if the parties disagree about the label, columns, grouping or split, or have one class.
+    """
+    has_names = len({path.name for path in paths}) == len(paths)
+    read = [_read(path, path.name if has_names else str(path)) for path in sorted(paths)]
+    parties = [party for party, _ in read]
+    first = parties[0][0]
+    split_by = read[0][1]
+    for (label, columns, _), own_split in read:
+        if own_split != split_by:
+            raise DataError(f"{first.file} and {label.file} split their rows differently; use the same --split-by.")
+        if label.column != first.column:
+            raise DataError(
+                f"{first.file} predicts {_show_label(first)}, but {label.file} {_show_label(label)}; use one label."
+            )
+        for name in sorted(columns.keys() ^ parties[0][1].keys()):
+            raise DataError(f"Only one of {first.file} and {label.file} has the column {name!r}; all need the same.")
+    merged = _merge([label for label, _, _ in parties])
+    classes = _merge_classes({label.file: names for label, _, names in parties})
+    if len(classes) == 1:
+        raise DataError(
+            f"Every {merged.name} of these parties is {classes[0]!r}, so there is nothing to learn; add the statistics "
+            "of a party with another class."
+        )
+    label_encoding = Label(merged.name, classes) if classes else Label(merged.name, (), merged.mean, merged.scale)
+    inputs = [_merge([columns[name] for _, columns, _ in parties]) for name in sorted(parties[0][1])]
+    _require_one_grouping([part for _, columns, _ in parties for part in columns.values()])
+    warnings = _compare_classes(parties) if classes else _compare(merged, [label for label, _, _ in parties])
+    for column in inputs:
+        warnings += _compare(column, [columns[column.name] for _, columns, _ in parties])
+    return TableEncoding(label_encoding, tuple(inputs), split_by), shorten(warnings)
+
+
+def _require_one_grouping(parts: Sequence[_Summary]) -> None:
+    grouped = [part for part in parts if part.column.why == GROUPED]
+    for part in grouped:
+        if part.column != grouped[0].column:
+            raise DataError(
+                f"{grouped[0].file} is grouped by {grouped[0].column.name!r}, but {part.file} by "
+                f"{part.column.name!r}; use the same --group-by."
+            )
+
+
+def _compare_classes(parties: Sequence[_Party]) -> list[str]:
+    """Return a warning for each party with classes of its own, unless one party has all classes."""
+    everything = {name for _, _, classes in parties for name in classes}
+    if any(everything == set(classes) for _, _, classes in parties):
+        return []
+    # The statistics do not say how frequent a class is, so all count the same.
+    files = {label.file: Counter(dict.fromkeys(names, label.rows // len(names) or 1)) for label, _, names in parties}
+    return compare_values(parties[0][0].column.name, files, is_label=True)
+
+
+def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
+    """Return the warnings that the parties' tables would get in one folder, as far as statistics show the reason."""
+    largest_first = sorted(parts, key=lambda part: -part.rows)
+    # Without values, a column is either empty or too rare to be reported.
+    known = [part for part in largest_first if part.count or part.values or part.column.why.startswith(EMPTY)]
+    if column.kind == "category":
+        return compare_values(column.name, {part.file: Counter(part.values or {"": part.rows}) for part in known})
+    return compare_numbers(column.name, [_find_spread(part) for part in known]) if column.kind == "number" else []
+
+
+def _find_spread(part: _Summary) -> Spread:
+    """Return a party's numbers. Statistics have no limits, but mean and variance show a constant, or two codes."""
+    spread = Spread(part.file, part.mean, sqrt(part.variance), part.rows, part.count)
+    if isclose(part.mean + spread.scale, part.mean):
+        return replace(spread, lowest=part.mean, highest=part.mean, different=1)
+    lowest = floor(part.mean)
+    share = part.mean - lowest
+    if isclose(part.variance, share * (1 - share)):
+        return replace(spread, lowest=lowest, highest=lowest + 1, different=2)
+    return spread
+
+
+def _show_label(label: _Summary) -> str:
+    return f"{label.column.name!r} as {'a number' if label.column.kind == 'number' else 'classes'}"
+
+
+def _merge_classes(by_file: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
+    """Return the classes of all parties. **Raises** DataError if two parties spell one class differently."""
+    spellings: dict[str, tuple[str, str]] = {}
+    for file, classes in by_file.items():
+        for name in classes:
+            other, other_file = spellings.setdefault(name.casefold().rstrip("."), (name, file))
+            if other != name and other not in classes:
+                raise DataError(f"{file} has the class {name!r}, but {other_file} has {other!r}; spell it the same.")
+    names = {name for classes in by_file.values() for name in classes}
+    is_numbered = all(name.removeprefix("-").isdecimal() for name in names)
+    return tuple(sorted(names, key=float) if is_numbered else sorted(names))
+
+
+def _merge(parts: Sequence[_Summary]) -> Column:
+    """Return the encoding of one column. If any party does not learn from it, or groups by it, all do the same."""
+    filled = [part for part in parts if not part.column.why.startswith(EMPTY)] or parts
+    first = filled[0]
+    for part in sorted(filled, key=lambda part: part.column.why != GROUPED):
+        if part.column.kind == "unused":
+            return part.column
+    for part in filled:
+        if part.column != first.column:
+            kinds = [f"{each.column.kind} {each.column.format}".strip() for each in (first, part)]
+            raise DataError(
+                f"The column {first.column.name!r} is a {kinds[0]} in {first.file}, but a {kinds[1]} in {part.file}; "
+                "write it in the same way, or leave it out with --drop."
+            )
+    if first.column.kind == "category":
+        counts = sum((Counter(part.values) for part in parts), Counter[str]())
+        frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
+        return replace(first.column, values=tuple(sorted(frequent)))
+    return first.column if first.column.kind == "text" else _merge_numbers(first.column, parts)
+
+
+def _merge_numbers(column: Column, parts: Sequence[_Summary]) -> Column:
+    count = sum(part.count for part in parts)
+    if not count:
+        return Column(column.name, "unused", why=EMPTY)
+    mean = sum(part.count * part.mean for part in parts) / count
+    variance = sum(part.count * (part.variance + (part.mean - mean) ** 2) for part in parts) / count
+    rows = sum(part.rows for part in parts)
+    scale = float(f"{sqrt(variance):.6g}") or 1.0
+    return replace(column, mean=float(f"{mean:.6g}"), scale=scale, gaps=rows - count > FEW_GAPS * rows)
+
+
+def _read(path: Path, name: str) -> tuple[_Party, str]:
+    """Return a party's statistics and ``--split-by``. ``name`` is the file's, for messages. **Raises** DataError."""
+    try:
+        data = json.loads(path.read_text(encoding="utf-8"))
+        if data["format"] != FORMAT:
+            raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
+        label, *columns = (_read_summary(name, data["rows"], item) for item in (data["label"], *data["columns"]))
+        if (label.column.kind == "number") == bool(data["classes"]):
+            raise ValueError("the label must be either a number or have classes")
+        party = label, {each.column.name: each for each in columns}, list(map(str, data["classes"]))
+        return party, str(data.get("split_by", ""))
+    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+        raise DataError(
+            f"Cannot read the statistics {path} ({error}); write them with flobc data describe --statistics."
+        ) from error
+
+
+def _read_summary(file: str, rows: int, item: Mapping[str, Any]) -> _Summary:
+    column = Column(str(item["name"]), item["kind"], format=str(item["format"]), why=str(item["why"]))
+    values = {value: int(count) for value, count in item.get("values", {}).items()}
+    count = int(item.get("count", 0))
+    mean = float(item.get("mean", 0))
+    variance = float(item.get("variance", 0))
+    if count < 0 or variance < 0 or not np.isfinite(mean + variance):
+        raise ValueError(f"the column {column.name!r} has impossible values")
+    return _Summary(file, column, int(rows), count, mean, variance, values)

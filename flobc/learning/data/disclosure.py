@@ -1,0 +1,189 @@
+"""Decide what a party may tell others about its table: only what at least ``min_patients`` persons share (STUDY-14).
+
+**Theory of operation.** All counts are of persons, because one person may have many rows. A rare value of a category is
+left out. Numbers are winsorised, so that no outlier shows in a mean, and the results are rounded, so that two versions
+of a table do not show the person by whom they differ. This is a threshold rule, and no differential privacy.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Iterable, Sequence
+from dataclasses import replace
+from math import floor, log10, sqrt
+from typing import TypeVar
+
+import numpy as np
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import CONSTANT, EMPTY, Column, Numbers, fit, normalise, read_numbers
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.repeated_ids import find_person_column
+from flobc.learning.data.table_encoding import Label, TableEncoding
+from flobc.learning.task_api.task import Indices
+from flobc.text.formatting import show_count
+
+Value = TypeVar("Value", bound=Hashable)
+
+FEWEST_PERSONS = 5
+"""The usual smallest cell of published health statistics, and the default of ``min_patients``."""
+_DIGITS = 2
+"""Significant digits of a scale. It is then off by at most 5 %, which does not matter to training."""
+_TOO_FEW = "too few persons share its values, or differ in them"
+_BY_ROWS = "Each row counts as one person; if a person has several, give --group-by."
+_SHOWN = 10
+
+
+class Persons:
+    """The person of each row of a table. Without a ``column`` that identifies persons, each row is one."""
+
+    def __init__(self, table: Table, encoding: TableEncoding, min_patients: int = FEWEST_PERSONS) -> None:
+        self.min_patients = min_patients
+        self.table = table
+        # Another party may have written the encoding, and left out the column of the persons.
+        listed = {encoding.label.name, *(column.name for column in encoding.columns)}
+        others = (Column(name, "unused") for name in table.columns if name not in listed)
+        self.column = find_person_column(table, (*encoding.columns, *others), encoding.encode_labels(table))
+        self.numbers = identify_persons(table, self.column)
+
+    def count(self, values: Iterable[Value]) -> Counter[Value]:
+        """Return how many persons have each value. There is one value for each row."""
+        return Counter(value for value, _ in set(zip(values, self.numbers.tolist(), strict=True)))
+
+    def find_rare(self, values: Iterable[Value]) -> set[Value]:
+        """Return the values that too few persons have. There is one value for each row."""
+        return {value for value, count in self.count(values).items() if count < self.min_patients}
+
+
+def identify_persons(table: Table, column: str) -> Indices:
+    """Return a number for the person of each row. Without a ``column``, each row is one. **Shapes**: (N,)."""
+    if not column:
+        return np.arange(len(table))
+    # Rows without a name may all be of one person.
+    plain = [normalise(name).removesuffix(".0") for name in table.columns[column]]
+    return np.unique(plain, return_inverse=True)[1]
+
+
+def count_needed_for_mean(min_patients: int) -> int:
+    """Return of how many persons ``min_patients`` keep their values when both ends are winsorised."""
+    return 3 * min_patients - 2
+
+
+def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
+    """Return the numbers, cut to limits that enough persons reach, or only NaN if too few persons have any.
+
+    **Shapes**: (N,) each.
+    """
+
+    def find_limit(rows: Indices) -> float:
+        firsts = np.sort(np.unique(persons[rows], return_index=True)[1])
+        return float(numbers[rows[firsts[min_patients - 1]]])
+
+    known = np.flatnonzero(~np.isnan(numbers))
+    if len(np.unique(persons[known])) < count_needed_for_mean(min_patients):
+        return np.full_like(numbers, np.nan)
+    rising = known[np.argsort(numbers[known])]
+    return np.clip(numbers, find_limit(rising), find_limit(rising[::-1]))
+
+
+def protect_encoding(
+    encoding: TableEncoding, table: Table, min_patients: int = FEWEST_PERSONS
+) -> tuple[TableEncoding, list[str]]:
+    """Return an encoding of ``table`` that reveals no single person, and sentences about what is left out.
+
+    **Raises** DataError if the label would reveal a person, or no column remains.
+    """
+    persons = Persons(table, encoding, min_patients)
+    label = _protect_label(encoding, persons)
+    protected = replace(encoding, label=label, columns=tuple(_protect(column, persons) for column in encoding.columns))
+    if not protected.inputs:
+        raise DataError(f"{table.name} has too few persons to describe any of its columns without revealing one.")
+    counted = f"Each {persons.column!r} counts as one person." if persons.column else _BY_ROWS
+    left_out = [
+        f"the column {old.name!r}"
+        if not new.width
+        else f"{show_count(len(old.values) - len(new.values), 'value')} of {old.name!r}"
+        for old, new in zip(encoding.columns, protected.columns, strict=True)
+        if old.width and (not new.width or old.values != new.values)
+    ]
+    if not left_out:
+        return protected, [counted]
+    return protected, [
+        counted,
+        f"Too few persons have these, so the model does not learn from them: {_join(left_out)}.",
+    ]
+
+
+def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
+    """Check that no class is ``rare``. It cannot be left out, because its examples need it. **Raises** DataError."""
+    if rare:
+        raise DataError(
+            f"Fewer than {min_patients} persons in {name} have the class {_join([repr(each) for each in rare])}, so "
+            "the list of classes would reveal them; merge or remove such classes."
+        )
+
+
+def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
+    """Return the classes that some persons have, but too few."""
+    classes = encoding.label.classes
+    return sorted(persons.find_rare(classes[each] for each in encoding.encode_labels(persons.table))) if classes else []
+
+
+def is_derived_from(encoding: TableEncoding, training: Table) -> bool:
+    """Return whether a schema, perhaps edited, was evidently made from these rows.
+
+    One exact mean and scale shows this. Categories count only if there are no numbers, and if they list a rare value,
+    because a public list of codes may well equal the table's.
+    """
+    used = [column for column in encoding.columns if column.width]
+    if numeric := [column for column in used if column.kind != "category"]:
+        return any(column.mean and fit(column, training) == column for column in numeric)
+    persons = Persons(training, encoding)
+    is_exact = bool(used) and all(fit(column, training) == column for column in used)
+    has_rare_values = any(_protect(column, persons) != column for column in used)
+    return is_exact and (has_rare_values or bool(list_rare_classes(encoding, persons)))
+
+
+def _join(texts: Sequence[str]) -> str:
+    return ", ".join(texts[:_SHOWN]) + (f" and {len(texts) - _SHOWN} more" if len(texts) > _SHOWN else "")
+
+
+def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
+    label = encoding.label
+    if label.classes:
+        counts = persons.count(label.classes[each] for each in encoding.encode_labels(persons.table))
+        rare = sorted(name for name in label.classes if counts[name] < persons.min_patients)
+        require_frequent_classes(persons.table.name, rare, persons.min_patients)
+        return label
+    target = _protect(Column(label.name, "number"), persons)
+    if not target.width:
+        raise DataError(f"{persons.table.name} has too few persons to describe {label.name!r} without revealing one.")
+    return Label(label.name, (), target.mean, target.scale)
+
+
+def _protect(column: Column, persons: Persons) -> Column:
+    hidden = Column(column.name, "unused", why=_TOO_FEW)
+    if not column.width:
+        return hidden if column.why.startswith((EMPTY, CONSTANT)) else column  # so that none and few look the same
+    if column.kind == "category":
+        cells = list(map(normalise, persons.table.columns[column.name]))
+        counts = persons.count(cells)
+        values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
+        is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
+        return replace(column, values=values) if is_varied else hidden
+    numbers = winsorise(read_numbers(column, persons.table), persons.numbers, persons.min_patients)
+    is_known = ~np.isnan(numbers)
+    if not is_known.any():
+        return hidden
+    mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
+    has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= persons.min_patients
+    return replace(column, mean=mean, scale=scale, gaps=has_gaps) if has_gaps or np.ptp(numbers[is_known]) else hidden
+
+
+def _compute_rounded(numbers: Numbers, persons: Indices) -> tuple[float, float]:
+    """Return a mean and a scale in which all persons have the same weight. **Shapes**: (N,) each."""
+    weights = 1 / np.bincount(persons)[persons]
+    mean = float(np.average(numbers, weights=weights))
+    scale = sqrt(np.average((numbers - mean) ** 2, weights=weights)) if np.ptp(numbers) else 1.0
+    decimals = _DIGITS - 1 - floor(log10(scale))
+    return round(mean, decimals), round(scale, decimals)

@@ -1,0 +1,815 @@
+"""Load a person's own data, whatever it is: a table, a folder of images, arrays, or one file per party.
+
+The result says how the data was encoded, so that other parties encode theirs alike, and people can use the model.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.chats import CHATS, Chat, ChatLine, read_chats, read_field
+from flobc.learning.data.column_encoding import GROUPED
+from flobc.learning.data.csv_tables import Table, join_tables, write_table
+from flobc.learning.data.eligibility import select_eligible
+from flobc.learning.data.image_folder import (
+    PARTS,
+    ImageFile,
+    is_picture,
+    list_folder,
+    list_image_warnings,
+    list_visible,
+    require_same_classes,
+)
+from flobc.learning.data.parquet_and_arrow import (
+    build_table,
+    has_pictures,
+    is_arrow,
+    list_arrow_pictures,
+    read_any_table,
+    read_arrow,
+)
+from flobc.learning.data.partitioning import ShardScheme, assign_indices, find_classes, split_stratified
+from flobc.learning.data.party_files import (
+    Manifest,
+    PartyFile,
+    new_directory,
+    read_examples,
+    require_new,
+    write_manifest,
+)
+from flobc.learning.data.repeated_ids import (
+    describe_repeated_ids,
+    find_representatives,
+    list_rows,
+    number_persons,
+    require_one_part,
+)
+from flobc.learning.data.schema_checks import (
+    compare_files,
+    compare_with_schema,
+    require_same_spelling,
+    require_trained_classes,
+)
+from flobc.learning.data.table_encoding import (
+    TableEncoding,
+    choose_text_column,
+    describe_numbers_as_classes,
+    drop_unlabelled,
+    fit_encoding,
+    is_fitted_to,
+    read_encoding,
+    recognise_columns,
+    recognise_label,
+)
+from flobc.learning.data.task_uri import CHAT_FILE, TaskUri, is_pretrained, resolve
+from flobc.learning.data.time_order import describe_periods, describe_time_order, divide_by_time, read_times
+from flobc.learning.task_api.task import Examples, Indices, Splits, concatenate
+from flobc.text.did_you_mean import suggest
+
+ARRAYS = "flobc-arrays-1"
+"""Format of the encoding of images and other arrays. It has the fields shape, mean and scale, and may have classes."""
+TABLES = (".csv", ".tsv", ".parquet")
+"""Endings of files that are tables."""
+_OTHER_DATA = re.compile(
+    r"\.(csv|tsv|parquet|npz|npy|txt|tab|dat|data|xls[xmb]?|ods|jsonl?|xml|dta|xpt|rds|rdata|arff|mat|h5"
+    r"|sav|sas7bdat"  # codespell:ignore sav
+    r"|hdf5|feather|arrow|pq|pkl|sqlite|db|zip|gz|bz2|xz|7z|tar)\b",
+    re.IGNORECASE,
+)
+_ABOUT_DATA = re.compile(r"readme|licen[cs]e|requirements", re.IGNORECASE)
+_SHARD = re.compile(r"-\d+-of-\d+")
+UNBALANCED = 0.8
+"""If a class has a larger share of the examples, the accuracy alone says little."""
+_HELD_BACK = 0.2
+"""Share of the examples for the validators, and again for the test."""
+_PIXELS = {"mean": 0.5, "scale": 0.25}
+"""Constants, so that parties with different images encode theirs alike."""
+_PIXELS_IN_MEMORY = 1 << 23
+"""So many values take 32 MiB, which hardly shows beside torch. Larger folders are read for each batch."""
+_LARGEST_IMAGE = 32
+
+Names = npt.NDArray[np.str_]
+
+
+@dataclass(frozen=True)
+class DataOptions:
+    """What a person says about the data. ``size`` is that of images in pixels; 0 means a size that fits them.
+
+    ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
+    Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
+    ``drop``; an item may be several names with commas between them. A table that ``is_partial`` only contributes to
+    a common schema, so it may have a single class. ``split_by`` is a column of times; the newest rows are tested.
+    Only rows that meet all criteria in ``where`` are used.
+
+    For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
+    converts an RGB image of Pillow to the model's input. ``encoding`` is an existing model's, which the data gets.
+    """
+
+    label: str = ""
+    partition_by: str = ""
+    schema: Path | None = None
+    size: int = 0
+    group_by: str = ""
+    drop: tuple[str, ...] = ()
+    text: str | None = None
+    is_partial: bool = False
+    encoding: Mapping[str, Any] | None = None
+    encode_picture: Callable[[Any], npt.NDArray[np.float32]] | None = None
+    split_by: str = ""
+    where: tuple[str, ...] = ()
+
+
+def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
+    """Return what a task's name says about its data. ``directory`` is the data directory."""
+    return DataOptions(
+        task.label,
+        task.partition_by,
+        resolve(task.schema, directory) if task.schema else None,
+        int(task.size or 0),
+        task.group_by,
+        task.drop,
+        text=task.text if is_pretrained(task.model) else None,
+        split_by=task.split_by,
+        where=task.where,
+    )
+
+
+@dataclass(frozen=True, eq=False)
+class TableRows:
+    """What became of each row of the ``whole`` table. ``groups`` names its site, if there are sites.
+
+    ``eligible`` and the ``parts`` for training, validation and test are places in that table.
+    """
+
+    whole: Table
+    eligible: Indices
+    parts: tuple[Indices, ...]
+    groups: Names | None
+
+
+@dataclass(frozen=True)
+class LoadedData:
+    """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people.
+
+    ``notes`` say how the data was read. ``warnings`` say why results on it may mislead. ``training`` has the rows
+    for training, and ``rows`` has all, if the data is a table. The features of ``chats`` are their indices.
+    ``persons`` numbers the person of each chat for training, validation and test.
+    """
+
+    splits: Splits
+    encoding: dict[str, Any]
+    notes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    training: Table | None = None
+    rows: TableRows | None = None
+    chats: Sequence[Chat] = ()
+    persons: tuple[Indices, ...] = ()
+
+
+def load_own(path: Path, data_options: DataOptions) -> LoadedData:
+    """Load a table, arrays, chats, a folder of such files (one per party), or images.
+
+    **Raises** DataError if the data is missing, damaged, or of another kind.
+    """
+    if chat_files := list_chat_files(path):
+        return _load_chats(path, chat_files, data_options)
+    left_out: list[str] = []
+    if (pictures := _list_pictures(path, data_options, left_out.append)) is not None:
+        _require_no_table_options(path, data_options)
+        data = _load_pictures(path, pictures, data_options)
+        return replace(data, notes=(*data.notes, *left_out))
+    if is_arrow(path):
+        table, given = build_table(path.name, read_arrow(path))
+        return _load_table(table, data_options, given=given)
+    files = list_files(path)
+    kinds = sorted({each.suffix.lower() for each in files})
+    if len(kinds) > 1:
+        raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
+    if kinds[0] == ".npz":
+        _require_no_table_options(path, data_options)
+        if data_options.encode_picture is not None:
+            raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
+        if data_options.partition_by:
+            raise DataError(
+                f"{path.name} holds arrays, which have no columns; give each site a file of its own instead."
+            )
+        if data_options.size:
+            raise DataError(f"{path.name} holds arrays, which are not scaled; leave out --image-size.")
+        return _load_arrays(path.name, files, data_options.encoding)
+    if kinds[0] not in TABLES:
+        raise DataError(
+            f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
+            "or write a task for other data."
+        )
+    tables = [read_any_table(each) for each in files]
+    if path.is_file():
+        return _load_table(tables[0], data_options)
+    table = join_tables(path.name, tables)
+    named = [_find_part(file) for file in files]
+    if "train" not in named or "" in named:
+        return _load_table(table, data_options, by_file=True)
+    return _load_table(table, data_options, given=np.repeat(named, [len(each) for each in tables]))
+
+
+def _list_pictures(
+    path: Path, data_options: DataOptions, note: Callable[[str], None] = lambda _: None
+) -> list[ImageFile] | None:
+    """Return the images of a folder or of a data set of Hugging Face, or None for other data. **Raises** DataError."""
+    files = list_files(path)
+    sources = [path] if is_arrow(path) else files
+    if sources and all(map(is_arrow, sources)) and has_pictures(sources[0]):
+        if data_options.partition_by:
+            raise DataError(f"The images in {path.name} cannot be divided by a column; leave out --partition-by.")
+        parts = [
+            replace(part, part=_find_part(source) or part.part) if source is not path else part
+            for source in sources
+            for part in read_arrow(source)
+        ]
+        pictures = list_arrow_pictures(parts, data_options.label)
+        if missing := sum(len(part.columns[min(part.images)]) for part in parts) - len(pictures):
+            note(f"left out: {missing} rows without an image or a class")
+        return pictures
+    # Hugging Face's folders of images often have a table with this name.
+    is_folder = path.is_dir() and not is_arrow(path) and all(file.stem == "metadata" for file in files)
+    if not is_folder or (files and not any(map(is_picture, path.rglob("*")))):
+        return None
+    return list_folder(path, data_options.partition_by)
+
+
+def _find_part(file: Path) -> str:
+    """Return the part of a data set that the file's name says, or an empty text.
+
+    Hugging Face's hub names files such as ``train-00000-of-00002.parquet``.
+    """
+    return PARTS.get(_SHARD.sub("", file.stem).lower(), "")
+
+
+def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
+    if data_options.encoding is not None and data_options.encoding.get("format") != ARRAYS:
+        raise DataError(f"{path.name} is no table, but the model was trained on one; give it a table.")
+    if data_options.schema is not None:
+        raise DataError(f"{path.name} is no table, so it cannot be encoded by a schema; leave out --schema.")
+    for option, value in (
+        ("--group-by", data_options.group_by),
+        ("--split-by", data_options.split_by),
+        ("--drop", data_options.drop),
+        ("--where", data_options.where),
+        ("--text", data_options.text),
+    ):
+        if value:
+            raise DataError(f"{path.name} is no table, so it has no columns; leave out {option}.")
+
+
+def count_groups(path: Path, data_options: DataOptions) -> int:
+    """Return how many groups have training data: values of a column, or files in a folder; 0 if there are no groups.
+
+    **Raises** DataError if the data cannot be read.
+    """
+    if not data_options.partition_by and not (path.is_dir() and list_files(path)):
+        return 0
+    if (pictures := _list_pictures(path, data_options)) is not None:
+        return len({picture.site for picture in pictures} - {""})
+    groups = load_own(path, data_options).splits.groups
+    return 0 if groups is None else len(np.unique(groups))
+
+
+def count_examples(path: Path) -> int:
+    """Return the number of rows or images in all parts of the data. **Raises** DataError for any other kind of data."""
+    if (pictures := _list_pictures(path, DataOptions())) is not None:
+        return len(pictures)
+    if is_arrow(path) or all(file.suffix.lower() in TABLES for file in list_files(path)):
+        return len(read_tables(path))
+    splits = load_own(path, DataOptions()).splits
+    return len(splits.train) + len(splits.validation) + len(splits.test)
+
+
+def list_files(path: Path) -> list[Path]:
+    """Return the tables or arrays in a folder, or the path itself if it is a file. **Raises** DataError."""
+    if not path.exists():
+        raise DataError(f"There is no file or folder {path}; check the path.")
+    if path.is_dir():
+        visible = list_visible(path)
+        files = [each for each in visible if each.suffix.lower() in (*TABLES, ".npz")]
+        chats = [each for each in visible if each.suffix.lower() == CHAT_FILE]
+        # Beside images, JSON lines describe them.
+        return files or (chats if chats and not any(map(is_picture, path.rglob("*"))) else [])
+    return [path]
+
+
+def list_chat_files(path: Path) -> list[Path]:
+    """Return the files of chats that a path means, or none for other data. **Raises** DataError."""
+    return [file for file in list_files(path) if file.suffix.lower() == CHAT_FILE]
+
+
+def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
+    """Load chats. The features are indices into ``chats``, and all labels are 0."""
+    lines = read_chats(files)
+    parts = {file.stem: _find_part(file) for file in files}
+    is_divided = "train" in parts.values() and all(parts.values())
+    given = np.array([parts[line.file] for line in lines]) if is_divided else None
+    groups = np.array([line.file for line in lines]) if path.is_dir() and not is_divided else None
+    if data_options.partition_by:
+        groups = np.array(read_field(lines, data_options.partition_by))
+    labels = np.zeros(len(lines), np.int64)
+    chosen, persons = _group_chats(lines, data_options.group_by)
+    if given is not None and (given != given[chosen][persons]).any():
+        raise DataError(f"{path.name} has a {data_options.group_by} in several parts; keep each in one file.")
+    divided = divide(labels[chosen], *(None if each is None else each[chosen] for each in (groups, given)))
+    rows = list_rows(persons, divided)
+    examples = Examples(np.arange(len(lines)), labels)
+    notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
+    if plain := sum(line.chat.is_plain for line in lines):
+        notes.append(f"{plain} prompts and completions are plain texts, which get no chat template")
+    return LoadedData(
+        build_splits([examples[part] for part in rows], rows, groups),
+        {"format": CHATS},
+        tuple(notes),
+        chats=[line.chat for line in lines],
+        persons=tuple(persons[part] for part in rows),
+    )
+
+
+def _group_chats(lines: Sequence[ChatLine], group_by: str) -> tuple[Indices, Indices]:
+    """Return the first chat of each value of the field ``group_by``, and the number of each chat's value."""
+    values = np.array(read_field(lines, group_by)) if group_by else np.arange(len(lines))
+    _, firsts, persons = np.unique(values, return_index=True, return_inverse=True)
+    return firsts, persons
+
+
+def split_chats(
+    source: Path, data_options: DataOptions, out: Path, parties: int, scheme: ShardScheme, seed: int
+) -> Manifest:
+    """Write ``party-1.jsonl`` and so on like :func:`split_table`. The lines keep their texts."""
+    require_new(out)
+    lines = read_chats([source])
+    chosen, persons = _group_chats(lines, data_options.group_by)
+    groups = np.array(read_field(lines, data_options.partition_by))[chosen] if data_options.partition_by else None
+    shards = list_rows(persons, assign_indices(np.zeros(len(chosen), np.int64), parties, scheme, seed, groups))
+    files = []
+    with new_directory(out) as partial:
+        for number, rows in enumerate(shards, 1):
+            content = "".join(f"{lines[row].text}\n" for row in rows).encode()
+            files.append(PartyFile(f"party-{number}{CHAT_FILE}", len(rows), sha256(content).hexdigest()))
+            (partial / files[-1].file).write_bytes(content)
+        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
+        write_manifest(manifest, partial)
+    return manifest
+
+
+def describe_left_out(path: Path) -> list[str]:
+    """Return a warning if a folder of tables or arrays has further data that is not read. **Raises** DataError."""
+    files = list_files(path)
+    if not path.is_dir() or not files:
+        return []
+    names = [each.name for each in list_visible(path) if each not in files and _looks_like_data(each)]
+    if not names:
+        return []
+    return [
+        f"Left out of {path}: {', '.join(names[:10])}{', ...' if len(names) > 10 else ''}. To use such data, save it "
+        f"directly in this folder as {files[0].suffix.lower()} files."
+    ]
+
+
+def _looks_like_data(path: Path) -> bool:
+    try:
+        if path.is_dir():
+            return bool(list_files(path))
+        if path.suffix == ".json":  # schemas, statistics and manifests often lie beside the tables
+            with path.open("rb") as file:
+                return b'"flobc-' not in file.read(100)
+    except OSError:
+        return False
+    return _OTHER_DATA.search(path.name) is not None and not _ABOUT_DATA.match(path.name)
+
+
+def read_tables(path: Path) -> Table:
+    """Return the rows of a table, or of all tables in a folder, for a model of tables. **Raises** DataError."""
+    files = list_files(path)
+    tables = [read_any_table(file) for file in ([path] if is_arrow(path) else files)]
+    if not tables:
+        raise DataError(f"{path} holds no table, but the model was trained on one; check both paths.")
+    return join_tables(path.name, tables)
+
+
+def _load_table(
+    whole: Table, data_options: DataOptions, *, by_file: bool = False, given: Names | None = None
+) -> LoadedData:
+    if data_options.size:
+        raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
+    schema = _find_schema(whole, data_options)
+    name = data_options.label or (schema.label.name if schema else "label" if "label" in whole.columns else "")
+    eligible, rows_eligible = select_eligible(whole, data_options.where)
+    table, labelled = drop_unlabelled(eligible, name)
+    rows_kept = np.array(rows_eligible)[labelled]
+    all_groups = _find_groups(whole, data_options.partition_by)
+    all_groups = np.array(whole.files) if by_file and all_groups is None else all_groups
+    groups = None if all_groups is None else all_groups[rows_kept]
+    given = None if given is None else given[rows_kept]
+    excluded = _list_excluded(table, name, data_options, schema)
+    label = recognise_label(table, name, is_partial=data_options.is_partial) if schema is None else schema.label
+    # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
+    labels = TableEncoding(label, ()).encode_labels(table)
+    group_by, warnings = _choose_grouping(table, data_options.group_by, schema)
+    split_by = data_options.split_by or (schema.split_by if schema else "")
+    chosen = replace(data_options, label=name, group_by=group_by, split_by=split_by)
+    rows, division, doubts = _divide_table(table, chosen, labels, groups, given)
+    warnings += doubts
+    if schema is None:
+        require_same_spelling(table, label, labels)
+        if given is not None:
+            require_trained_classes(table, label, labels, rows[0], rows[1:])
+        unused = {data_options.partition_by: "says whose data it is", **excluded}
+        text = data_options.text
+        columns = (
+            recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
+        )
+        schema = replace(fit_encoding(label, columns, table.select(rows[0].tolist())), split_by=split_by)
+        warnings += describe_numbers_as_classes(table, label) + compare_files(table, schema, labels)
+    elif data_options.text and data_options.text != schema.text:
+        raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
+    else:
+        origin = "the schema" if data_options.schema else "the model's first data"
+        warnings += _compare_with_known(table, schema, origin, labels, rows[0])
+    parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
+    splits = build_splits(parts, rows, groups)
+    notes = (*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division)
+    if data_options.where:
+        notes += (f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(data_options.where)}",)
+    if groups is not None and all_groups is not None and len(emptied := np.setdiff1d(all_groups, groups)):
+        warnings.append(f"No row of {', '.join(emptied[:10])} is eligible and has a {name}, so no trainer gets any.")
+    places = TableRows(whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups)
+    return LoadedData(splits, schema.to_json(), notes, tuple(warnings), table.select(rows[0].tolist()), places)
+
+
+def _divide_table(
+    table: Table, options: DataOptions, labels: npt.NDArray[Any], groups: Names | None, given: Names | None
+) -> tuple[list[Indices], list[str], list[str]]:
+    """Return the rows for training, validation and test, notes on how they were chosen, and warnings."""
+    others = [column for column in table.columns if column not in (options.label, options.partition_by)]
+    notes = []
+    warnings = []
+    if options.split_by:
+        rows, periods = _divide_periods(table, options, given)
+        notes.append(periods)
+        if groups is not None and len(late := np.setdiff1d(groups, groups[rows[0]])):
+            warnings.append(f"All rows of {', '.join(late[:10])} are too new for training, so no trainer gets them.")
+    elif options.group_by:
+        rows = _divide_persons(table, options.group_by, labels, groups, given)
+    else:
+        rows = divide(labels, groups, given)
+    if options.group_by:
+        persons = number_persons(table, options.group_by)
+        train, validation, test = (len(np.unique(persons[part])) for part in rows)
+        sizes = f"{train} in training, {validation} in validation, {test} in the test"
+        notes.append(f"each {options.group_by} is in one part: {sizes}")
+    else:
+        warnings += describe_repeated_ids(table, others, labels, rows[0], rows[2])
+    if not options.split_by and (given is None or "test" not in given):
+        has_groups = bool(options.group_by or warnings) or groups is not None
+        warnings += describe_time_order(table, others, labels, has_groups=has_groups)
+    return rows, notes, warnings
+
+
+def _divide_periods(table: Table, options: DataOptions, given: Names | None) -> tuple[list[Indices], str]:
+    """Return the rows of each part by time, and a note. With ``group_by``, a person's first row decides."""
+    if options.split_by == options.label:
+        raise DataError(f"The column {options.label!r} of {table.name} is the label; give --split-by another column.")
+    times = read_times(table, options.split_by)
+    deciding = times
+    if options.group_by:
+        persons = number_persons(table, options.group_by)
+        if given is not None:
+            require_one_part(table, options.group_by, persons, given)
+        firsts = np.full(persons.max() + 1, np.inf)
+        np.minimum.at(firsts, persons, times)
+        deciding = firsts[persons]
+    rows = divide_by_time(deciding, _HELD_BACK, given)
+    return rows, describe_periods(table, options.split_by, times, rows)
+
+
+def _choose_grouping(table: Table, asked: str, schema: TableEncoding | None) -> tuple[str, list[str]]:
+    """Return the column whose rows stay together, or an empty text, and a warning if it is not the encoding's."""
+    known = "" if schema is None else schema.group_by
+    if not known or asked == known:
+        return asked, []
+    origin = f"The encoding was made with --group-by {known!r}"
+    if asked:
+        return asked, [f"{origin}, but the rows are divided by {asked!r}; leave out --group-by to keep the former."]
+    if known not in table.columns:
+        return "", [
+            f"{origin}, but {table.name} has no such column, so single rows are divided. The test results may be far "
+            "better than for new persons; add the column, or name another with --group-by."
+        ]
+    return known, []
+
+
+def _compare_with_known(
+    table: Table, known: TableEncoding, origin: str, labels: npt.NDArray[Any], training: Indices
+) -> list[str]:
+    """Return warnings about files that disagree with an encoding, or with each other if it was made from them."""
+    warnings = compare_with_schema(table, known, origin)
+    if warnings and is_fitted_to(known, table.select(training.tolist())):
+        return compare_files(table, known, labels)
+    return warnings
+
+
+def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
+    """Return the encoding that a schema or an existing model prescribes, or None. **Raises** DataError."""
+    schema = None if data_options.schema is None else read_schema(data_options.schema)
+    if data_options.encoding is not None:
+        if data_options.encoding.get("format") == ARRAYS:
+            raise DataError(f"{table.name} is a table, but the model was trained on images or arrays; give it those.")
+        known = read_encoding(data_options.encoding, "The model")
+        if schema not in (None, known):
+            raise DataError(f"The model was trained with another schema than {data_options.schema}; use its schema.")
+        schema = known
+    if schema is not None and data_options.label not in ("", schema.label.name):
+        raise DataError(f"The encoding predicts {schema.label.name!r}, not {data_options.label!r}; leave out --label.")
+    return schema
+
+
+def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: TableEncoding | None) -> dict[str, str]:
+    """Return the columns that ``drop`` and ``group_by`` keep from the model, each with the reason.
+
+    **Raises** DataError if one of them does not exist, is the label, or is an input according to the schema.
+    """
+    options = {
+        name: "--drop"
+        for item in data_options.drop
+        for name in ([item] if item in table.columns else map(str.strip, item.split(",")))
+    }
+    if data_options.group_by:
+        options[data_options.group_by] = "--group-by"
+    inputs = [] if schema is None else schema.inputs
+    for name, option in options.items():
+        if name not in table.columns:
+            raise DataError(
+                f"{table.name} has no column {name!r}{suggest(name, table.columns)} Give {option} one of: "
+                f"{', '.join(list(table.columns)[:20])}."
+            )
+        if name == label:
+            raise DataError(f"The column {name!r} of {table.name} is the label; give {option} another column.")
+        if name in inputs:
+            raise DataError(
+                f"The schema lets the model learn from the column {name!r}, which {option} forbids; write the schema "
+                f"with flobc data describe {option} {name!r}."
+            )
+    return {name: GROUPED if option == "--group-by" else f"named by {option}" for name, option in options.items()}
+
+
+def _divide_persons(
+    table: Table, column: str, labels: npt.NDArray[Any], groups: Names | None, given: Names | None
+) -> list[Indices]:
+    """Return the rows of each part like :func:`divide`, but divide the values of ``column`` instead of rows."""
+    persons = number_persons(table, column)
+    if given is not None:
+        require_one_part(table, column, persons, given)
+    chosen = find_representatives(persons, labels)
+    free = len(chosen) if given is None else int(np.count_nonzero(given[chosen] == "train"))
+    if not int(free * _HELD_BACK):
+        raise DataError(
+            f"The column {column!r} of {table.name} has {free} different values to divide, too few to train, validate "
+            "and test; give --group-by a column with at least 5."
+        )
+    parts = divide(labels[chosen], None if groups is None else groups[chosen], None if given is None else given[chosen])
+    return list_rows(persons, parts)
+
+
+def read_schema(path: Path) -> TableEncoding:
+    """Return the encoding in a file that ``flobc data describe`` wrote. **Raises** DataError."""
+    try:
+        return read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
+    except (OSError, ValueError) as error:
+        raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
+
+
+def build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
+    """Return training, validation and test data with their groups. ``rows`` are each part's places in ``groups``."""
+    train, validation, test = (None if groups is None else groups[part] for part in rows)
+    return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
+
+
+def _find_groups(table: Table, column: str) -> Names | None:
+    if not column:
+        return None
+    if column not in table.columns:
+        raise DataError(
+            f"{table.name} has no column {column!r} to divide it by; choose one of {', '.join(table.columns)}."
+        )
+    return np.array([cell or "(missing)" for cell in table.columns[column]])
+
+
+def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> Sequence[str]:
+    label = encoding.label
+    count = "1 class" if len(label.classes) == 1 else f"{len(label.classes)} classes"
+    what = f"{count} ({', '.join(label.classes[:5])}{', ...' if len(label.classes) > 5 else ''})"
+    notes = [f"{whole.name}: {len(table)} examples; predicts {label.name}, {what if label.classes else 'a number'}"]
+    share, frequent = find_most_frequent(labels) if label.classes else (0.0, 0)
+    if share > UNBALANCED:
+        notes.append(
+            f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
+            f"accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
+        )
+    if encoding.text is not None:
+        notes.append(f"the model reads the column {encoding.text}")
+    if len(table) < len(whole):
+        notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}")
+    unused = [
+        f"{column.name} ({column.why})" for column in encoding.columns if column.why and column.name in table.columns
+    ]
+    return [*notes, f"not learnt from: {', '.join(unused)}"] if unused else notes
+
+
+def find_most_frequent(labels: npt.NDArray[Any]) -> tuple[float, int]:
+    """Return the share of the most frequent class, and its number. **Shapes**: ``labels`` (N,)."""
+    counts = np.bincount(labels)
+    return float(counts.max() / len(labels)), int(counts.argmax())
+
+
+def split_table(
+    source: Path, data_options: DataOptions, out: Path, parties: int, scheme: ShardScheme, seed: int
+) -> Manifest:
+    """Write ``party-1.csv``, ``party-2.csv`` and so on, and a manifest, to the new directory ``out``.
+
+    The rows keep their texts, and the files have the columns of ``source``. Rows with the same value in the column
+    ``group_by`` go to one party. If anything fails, ``out`` is not created.
+    **Raises** the errors of :func:`~flobc.learning.data.party_files.split_to_directory`.
+    """
+    require_new(out)
+    whole = read_any_table(source)
+    name = data_options.label or "label"
+    table, _ = drop_unlabelled(whole, name)
+    labels = TableEncoding(recognise_label(table, name), ()).encode_labels(table)
+    groups = _find_groups(table, data_options.partition_by)
+    if data_options.group_by:
+        _list_excluded(table, name, data_options, None)
+        persons = number_persons(table, data_options.group_by)
+        chosen = find_representatives(persons, labels)
+        assigned = assign_indices(labels[chosen], parties, scheme, seed, None if groups is None else groups[chosen])
+        shards = list_rows(persons, assigned)
+    else:
+        shards = assign_indices(labels, parties, scheme, seed, groups)
+    files = []
+    with new_directory(out) as partial:
+        for number, rows in enumerate(shards, 1):
+            path = partial / f"party-{number}.csv"
+            write_table(table.select(rows.tolist()), path)
+            files.append(PartyFile(path.name, len(rows), sha256(path.read_bytes()).hexdigest()))
+        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
+        write_manifest(manifest, partial)
+    return manifest
+
+
+def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names | None = None) -> list[Indices]:
+    """Return the rows for training, validation and test. Each class of each group is represented evenly.
+
+    ``given`` says for each row to which part it belongs already: ``train``, ``validation`` or ``test``. Parts without a
+    row are taken from ``train``.
+
+    **Raises** DataError if there are too few rows.
+    """
+    classes = find_classes(labels)
+    strata = np.zeros(len(labels), dtype=np.int64) if classes is None else classes
+    if groups is not None:
+        strata = strata + (strata.max() + 1) * np.unique(groups, return_inverse=True)[1]
+    fixed = {part: np.flatnonzero(given == part) for part in ("validation", "test")} if given is not None else {}
+    taken = {part: rows for part, rows in fixed.items() if len(rows)}
+    free = np.setdiff1d(np.arange(len(labels)), np.concatenate([np.empty(0, np.int64), *taken.values()]))
+    held_back = int(len(free) * _HELD_BACK)
+    if not held_back:
+        raise DataError(f"{len(free)} examples are too few to train, validate and test; give hundreds, at least 5.")
+    sizes = [0 if part in taken else held_back for part in ("validation", "test")]
+    parts = split_stratified(Examples(free, strata[free]), (len(free) - sum(sizes), *sizes))
+    train, validation, test = (np.sort(np.asarray(part.features)) for part in parts)
+    return [train, taken.get("validation", validation), taken.get("test", test)]
+
+
+def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | None) -> LoadedData:
+    """Load ``.npz`` files as ``flobc data split`` writes them. Their features are rows of numbers, or images."""
+    parts = [read_examples(file) for file in files]
+    shapes = {None if isinstance(part.features, Mapping) else part.features.shape[1:] for part in parts}
+    shape = next(iter(shapes))
+    if len(shapes) > 1 or shape is None or len(shape) not in (1, 2, 3):
+        raise DataError(f"{name} should hold rows of numbers, or images of one size; write a task for other data.")
+    examples = concatenate(parts)
+    values = np.asarray(examples.features)
+    values = values[:, None] if values.ndim == 3 else values  # images without channels
+    groups = np.repeat([file.stem for file in files], [len(part) for part in parts]) if len(files) > 1 else None
+    rows = divide(examples.labels, groups)
+    if known is not None:
+        if list(values.shape[1:]) != known["shape"] or "mean" not in known:
+            raise DataError(f"{name} has examples of shape {values.shape[1:]}, but the model needs {known['shape']}.")
+        if "classes" in known:
+            labels = number_classes(name, examples.labels.astype(str), known["classes"])
+        else:
+            labels = ((examples.labels - known["target"][0]) / known["target"][1]).astype(np.float32)
+        return _standardise(name, Examples(values, labels), dict(known), rows, groups)
+    # one mean for all pixels of an image, but one for each column of a table
+    axis = 0 if values.ndim == 2 else None
+    training = values[rows[0]].astype(np.float64)
+    mean = np.round(training.mean(axis), 6)
+    scale = np.round(training.std(axis), 6)
+    encoding = {"mean": mean.tolist(), "scale": np.where(scale > 0, scale, 1.0).tolist()}
+    labels, targets = _encode_targets(examples.labels, rows[0])
+    return _standardise(name, Examples(values, labels), encoding | targets, rows, groups)
+
+
+def number_classes(name: str, found: npt.NDArray[np.str_], classes: Sequence[str]) -> npt.NDArray[np.int64]:
+    """Return the number of each example's class. **Raises** DataError if ``classes`` lack one."""
+    names, places = np.unique(found, return_inverse=True)
+    for unknown in sorted(set(names.tolist()) - set(classes)):
+        raise DataError(f"{name} has the class {unknown!r}, but the model knows only {', '.join(classes[:10])}.")
+    return np.array([classes.index(each) for each in names.tolist()], np.int64)[places].reshape(found.shape)
+
+
+def _encode_targets(labels: npt.NDArray[Any], training: Indices) -> tuple[npt.NDArray[Any], dict[str, Any]]:
+    """Return class numbers with the names of the classes, or standardised targets with their mean and scale.
+
+    Whole numbers are classes if most of them occur at least twice.
+    """
+    values, places = np.unique(labels, return_inverse=True)
+    if labels.dtype.kind == "i" and 2 * len(values) <= len(labels):
+        return places.reshape(labels.shape).astype(np.int64), {"classes": [str(value) for value in values.tolist()]}
+    targets = labels[training].astype(np.float64)
+    mean, scale = (float(f"{value:.6g}") for value in (targets.mean(), targets.std()))
+    scale = scale or 1.0
+    return ((labels - mean) / scale).astype(np.float32), {"target": [mean, scale]}
+
+
+def _standardise(
+    name: str, examples: Examples, encoding: dict[str, Any], rows: Sequence[Indices], groups: Names | None = None
+) -> LoadedData:
+    """Return arrays as the encoding says, divided into ``rows`` for training, validation and test."""
+    values = np.asarray(examples.features)
+    encoding = {"format": ARRAYS, "shape": list(values.shape[1:]), **encoding}
+    scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
+    encoded = Examples(scaled, examples.labels)
+    splits = build_splits([encoded[part] for part in rows], rows, groups)
+    return LoadedData(splits, encoding, (_describe_arrays(name, len(values), encoding),))
+
+
+def _describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:
+    classes = encoding.get("classes", [])
+    what = f"{len(classes)} classes ({', '.join(classes[:5])}{', ...' if len(classes) > 5 else ''})"
+    size = "x".join(map(str, encoding["shape"]))
+    return f"{name}: {count} examples of {size} values; predicts {what if classes else 'a number'}"
+
+
+def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
+    """Load images and bring them to one size and one number of colours."""
+    from flobc.learning.data import image_decoding, pretrained_images  # noqa: PLC0415 - tables do not need Pillow
+
+    name = path.name
+    known = data_options.encoding
+    if known is not None and not known.get("pictures"):
+        raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
+    if known is not None and data_options.size not in (0, known["shape"][-1]):
+        raise DataError(f"The model was trained on images of {known['shape'][-1]} pixels; leave out --image-size.")
+    classes = known["classes"] if known else sorted({picture.label for picture in listed})
+    warnings = (
+        tuple(list_image_warnings(path, listed))
+        if all(isinstance(each.source, Path) for each in listed) and path.is_dir()
+        else ()
+    )
+    if len(classes) < 2 or not listed:
+        raise DataError(
+            f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
+            f"path. {' '.join(warnings)}".strip()
+        )
+    if known is None:
+        require_same_classes(listed)
+    labels = number_classes(name, np.array([picture.label for picture in listed]), classes)
+    sites = np.array([picture.site for picture in listed]) if listed[0].site else None
+    rows = divide(labels, sites, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
+    measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
+    size = data_options.size or image_decoding.choose_size([min(each.size) for each in measured], _LARGEST_IMAGE)
+    channels = 3 if any(each.is_coloured for each in measured) else 1
+    if known is not None:
+        channels, size, _ = known["shape"]
+
+    def standardise(picture: Any) -> Any:
+        return (image_decoding.read_pixels(picture, size, channels) - _PIXELS["mean"]) / _PIXELS["scale"]
+
+    inputs = pretrained_images.open_images(listed, data_options.encode_picture or standardise)
+    encoding: dict[str, Any] = {"format": ARRAYS, "shape": list(inputs.row_shape)}
+    if data_options.encode_picture is None:
+        examples = Examples(np.asarray(inputs) if np.prod(inputs.shape) <= _PIXELS_IN_MEMORY else inputs, labels)
+        encoding |= _PIXELS
+    else:
+        examples = Examples({"pixel_values": inputs}, labels)
+    encoding |= {"classes": classes, "pictures": True}
+    notes = (
+        _describe_arrays(name, len(listed), encoding),
+        *image_decoding.describe_changes(measured, inputs.row_shape),
+    )
+    return LoadedData(build_splits([examples[part] for part in rows], rows, sites), encoding, notes, warnings)

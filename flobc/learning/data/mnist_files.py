@@ -1,0 +1,133 @@
+"""Read the image sets of the MNIST family: IDX files, compressed or not, and JSON files per digit."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import math
+import zlib
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.task_api.task import Examples
+
+Bytes = npt.NDArray[np.uint8]
+
+_PIXELS = 28 * 28
+_CLASSES = 10
+_IDX_UINT8 = 0x08
+_MAX_RANK = 8
+SYSTEM_DATA_SETS = Path("/usr/share/datasets")
+"""Where Debian and Ubuntu install data sets, such as the package ``dataset-fashion-mnist``."""
+
+
+def find_image_set(name: str, directory: Path | None) -> Path | None:
+    """Return the folder of a data set in ``directory``, or else among the system's data sets, or None."""
+    places = (folder / name for folder in (directory, SYSTEM_DATA_SETS) if folder is not None)
+    return next((folder for folder in places if folder.is_dir()), None)
+
+
+def require_image_set(name: str, directory: Path | None) -> Path:
+    """Like :func:`find_image_set`. **Raises** DataError that says how to fetch a missing data set."""
+    image_set = find_image_set(name, directory)
+    if image_set is not None:
+        return image_set
+    if directory is None:
+        raise DataError(
+            f"The task {name} reads its images from a data directory, but none was given; "
+            f"set FLOBC_DATA_DIR and run: flobc data fetch {name}"
+        )
+    raise DataError(f"There is no {name} in {directory}; run: flobc data fetch {name} --data-dir {directory}")
+
+
+def read_idx(path: Path) -> Bytes:
+    """Read an IDX file of unsigned bytes; it is decompressed if its name ends in ``.gz``.
+
+    **Raises** DataError if the file is unreadable, truncated or in another format.
+    """
+    try:
+        raw = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+    except (OSError, EOFError, zlib.error) as error:
+        raise DataError(f"Cannot read {path}: {error}; fetch the data set again.") from error
+    if len(raw) < 4 or raw[0] != 0 or raw[1] != 0 or raw[2] != _IDX_UINT8:
+        raise DataError(f"{path} is not an IDX file of bytes: it starts with {raw[:4].hex() or 'nothing'}.")
+    rank = raw[3]
+    header = 4 + 4 * rank
+    if len(raw) < header:
+        raise DataError(f"{path} ends inside its header: expected {header} bytes, found {len(raw)}.")
+    shape = tuple(int(size) for size in np.frombuffer(raw, dtype=">u4", count=rank, offset=4))
+    expected = math.prod(shape)
+    if rank > _MAX_RANK:
+        raise DataError(f"{path} declares {rank} dimensions, but data sets have at most {_MAX_RANK}.")
+    if len(raw) - header != expected:
+        raise DataError(f"{path} declares the shape {shape} ({expected} bytes), but holds {len(raw) - header} bytes.")
+    return np.frombuffer(raw, dtype=np.uint8, offset=header).reshape(shape)
+
+
+def read_idx_pair(directory: Path, prefix: str) -> Examples:
+    """Read ``PREFIX-images-idx3-ubyte`` and ``PREFIX-labels-idx1-ubyte``, with or without ``.gz``."""
+    return build_image_examples(*read_idx_bytes(directory, prefix))
+
+
+def read_idx_bytes(directory: Path, prefix: str) -> tuple[Bytes, Bytes]:
+    """Like :func:`read_idx_pair`, but return the stored bytes. **Shapes**: images (N, 28, 28), labels (N,)."""
+    images_path = find_idx(directory, f"{prefix}-images-idx3-ubyte")
+    labels_path = find_idx(directory, f"{prefix}-labels-idx1-ubyte")
+    if images_path is None or labels_path is None:
+        missing = "images" if images_path is None else "labels"
+        raise DataError(f"{directory} has no {prefix}-{missing} IDX file; fetch the data set again.")
+    images = read_idx(images_path)
+    labels = read_idx(labels_path)
+    if images.ndim != 3 or images.shape[1:] != (28, 28):
+        raise DataError(f"{images_path} should hold images of 28x28 pixels, but has the shape {images.shape}.")
+    if labels.ndim != 1 or (labels.size and int(labels.max()) >= _CLASSES):
+        raise DataError(f"{labels_path} should be a list of labels 0 to 9, but has other values or another shape.")
+    if len(images) != len(labels):
+        raise DataError(f"{images_path} has {len(images)} images, but {labels_path} has {len(labels)} labels.")
+    return images, labels
+
+
+def find_idx(directory: Path, name: str) -> Path | None:
+    """Return the file ``name`` or ``name.gz`` in ``directory``, or None."""
+    return next((path for path in (directory / name, directory / f"{name}.gz") if path.is_file()), None)
+
+
+def read_digit_json(directory: Path) -> Examples:
+    """Read the images of the digits 0 to 9 from the files ``0.json`` to ``9.json``.
+
+    Each file has the form ``{"data": [...]}``, with 784 values from 0 to 1 per image. The values are pixel bytes
+    divided by 255 and rounded to three decimals. The original bytes are restored, so the pixels equal those of the IDX
+    files.
+    """
+    images = [_read_one_digit(directory / f"{digit}.json") for digit in range(_CLASSES)]
+    labels = np.repeat(np.arange(_CLASSES, dtype=np.uint8), [len(digit) for digit in images])
+    return build_image_examples(np.concatenate(images), labels)
+
+
+def _read_one_digit(path: Path) -> Bytes:
+    try:
+        content: Any = json.loads(path.read_bytes())
+    except (OSError, ValueError, RecursionError) as error:
+        raise DataError(f"Cannot read {path}: {error}; fetch the data set again.") from error
+    if not isinstance(content, dict) or not isinstance(content.get("data"), list):
+        raise DataError(f'{path} should hold {{"data": [...]}}, but has no such list; fetch the data set again.')
+    try:
+        values = np.asarray(content["data"], dtype=np.float64)
+    except (ValueError, TypeError) as error:
+        raise DataError(f"{path} holds something that is not a number ({error}); fetch the data set again.") from error
+    if values.ndim != 1 or values.size == 0 or values.size % _PIXELS:
+        raise DataError(f"{path} should hold whole images of {_PIXELS} values, but has {values.size} values.")
+    if not (values.min() >= 0.0 and values.max() <= 1.0):
+        raise DataError(f"{path} should hold values from 0 to 1, but has others; fetch the data set again.")
+    return np.rint(values * 255.0).astype(np.uint8).reshape(-1, 28, 28)
+
+
+def build_image_examples(images: Bytes, labels: Bytes) -> Examples:
+    """Return examples with pixels from 0 to 1. **Shapes**: images (N, 28, 28), features (N, 1, 28, 28), labels (N,)."""
+    features = images.astype(np.float32)[:, None, :, :]
+    features /= np.float32(255.0)
+    return Examples(features, labels.astype(np.int64))

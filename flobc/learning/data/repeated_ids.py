@@ -1,0 +1,163 @@
+"""Find out which rows of a table belong to one person.
+
+A model recognises a person whom it saw in training. If that person also has rows in the test set, the results are far
+better than they will be for new persons. "Person" stands for whatever has several rows, such as a device or a shop.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import FEW_GAPS, FREE_TEXT, GROUPED, MISSING, Column, normalise, parse_numbers
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.task_api.task import Indices
+
+_PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
+_KEY = "id|uuid|guid|hash|nr|no|nbr|num|number|code|key|name"
+_PERSON_NAME = re.compile(rf"({_PERSON}) ?({_KEY})?|(pat|pt|u?subj) ?({_KEY})|mrn|pid|uid")
+_ID_NAME = re.compile(r"(.* )?(id|uuid|guid)|id .*")
+_ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|.* (nr|no|number)|pseudonym|(full |last |sur)?name")
+_FEWEST_PERSONS = 5
+_FEWEST_IDS = 10
+_FEWEST_UNNAMED = 20
+"""The less a column's name says, the more values it needs. With fewer, it is most likely a category."""
+_REPEATED = 0.05
+"""A smaller share of repeated rows hardly changes the results."""
+_SURPRISE = 20
+"""The label follows from a column only if at least this many rows would have another label by chance."""
+_JUMPS = 0.1
+"""Between neighbouring ids the label changes at least this often. Along a real feature, such as an age, it does not."""
+
+
+def number_persons(table: Table, column: str) -> Indices:
+    """Return the person of each row, numbered from 0. Equal values of ``column`` are one person, in all files.
+
+    **Shapes**: (N,). **Raises** DataError if a cell is missing.
+    """
+    cells = table.columns[column]
+    for row, cell in enumerate(cells):
+        if cell.lower() in MISSING:
+            raise DataError(
+                f"{table.locate(row)} has no value in column {column!r}, which --group-by needs; fill it in, or remove "
+                "the line."
+            )
+    # pandas writes 7.0 for 7 if any cell of a column was missing
+    persons: Indices = np.unique([cell.removesuffix(".0") for cell in cells], return_inverse=True)[1]
+    return persons
+
+
+def find_representatives(persons: Indices, labels: npt.NDArray[Any]) -> Indices:
+    """Return one row for each person: with classes one of the person's rarest class, otherwise the first.
+
+    Dividing persons by these rows gives each part its share of a rare class. **Shapes**: (N,) each; returns (P,).
+    """
+    frequency = np.bincount(labels)[labels] if labels.dtype.kind == "i" else np.zeros(len(labels))
+    order = np.argsort(frequency, kind="stable")
+    return order[np.unique(persons[order], return_index=True)[1]]
+
+
+def list_rows(persons: Indices, parts: Iterable[Indices]) -> list[Indices]:
+    """Return the rows of each part, for parts that list persons. **Shapes**: ``persons`` (N,)."""
+    return [np.flatnonzero(np.isin(persons, part)) for part in parts]
+
+
+def require_one_part(table: Table, column: str, persons: Indices, given: npt.NDArray[np.str_]) -> None:
+    """Check that no person is in two of the parts that the files prescribe. **Raises** DataError."""
+    first = np.unique(persons, return_index=True)[1][persons]
+    for row in np.flatnonzero(given != given[first]).tolist():
+        raise DataError(
+            f"{table.locate(row)} has the {column} {table.columns[column][row]!r} in the {given[row]} data, but the "
+            f"{given[first[row]]} data has it too; keep its rows in one part, or give all rows as one table."
+        )
+
+
+def describe_repeated_ids(
+    table: Table, columns: Iterable[str], labels: npt.NDArray[Any], train: Indices, test: Indices
+) -> list[str]:
+    """Return a warning for each of ``columns`` that looks like an id, and has values in both training and test rows.
+
+    **Shapes**: ``labels`` (N,).
+    """
+    warnings = []
+    for name in columns:
+        cells = table.columns[name]
+        if not _is_repeated_id(table, name, labels):
+            continue
+        seen = {cells[row] for row in train.tolist() if cells[row].lower() not in MISSING}
+        share = sum(cells[row] in seen for row in test.tolist()) / len(test)
+        if share >= _REPEATED:
+            warnings.append(
+                f"The column {name!r} of {table.name} looks like an id, and {share:.0%} of the test rows have a value "
+                "that is also in the training data. The test results may be far better than for new persons; keep "
+                f"each one's rows together with --group-by {name!r}."
+            )
+    return warnings
+
+
+def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
+    """Return the column that most likely identifies persons, also if it is dropped; or an empty text.
+
+    Of the columns that are declared or named so, the one with the fewest values is the cautious choice. Of other ids
+    and names that repeat, it is the one with the most, because the rest are rather doctors or wards.
+    """
+    sizes = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
+    named = [column for column, size in sizes.items() if column.why == GROUPED or _names_persons(column.name, size)]
+    if named:
+        return min(named, key=sizes.__getitem__).name
+    likely = [
+        column
+        for column, size in sizes.items()
+        if _FEWEST_IDS <= size < len(table)
+        and sum(not normalise(cell) for cell in table.columns[column.name]) <= FEW_GAPS * len(table)
+        and (
+            column.why == FREE_TEXT
+            or _ID_OR_NAME.fullmatch(_split_words(column.name))
+            or _is_repeated_id(table, column.name, labels)
+        )
+    ]
+    return max(likely, key=sizes.__getitem__).name if likely else ""
+
+
+def _names_persons(name: str, different: int) -> bool:
+    """A column such as ``student`` may also hold yes and no, but ``student_id`` cannot."""
+    match = _PERSON_NAME.fullmatch(_split_words(name))
+    return match is not None and (match[0] != match[1] or different >= _FEWEST_PERSONS)
+
+
+def _split_words(name: str) -> str:
+    return " ".join(re.findall(r"[a-z0-9]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+
+
+def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
+    cells = table.columns[name]
+    values = sorted(set(cells))
+    words = _split_words(name)
+    is_person = _PERSON_NAME.fullmatch(words) is not None
+    is_named = is_person or _ID_NAME.fullmatch(words) is not None
+    fewest = _FEWEST_PERSONS if is_person else _FEWEST_IDS if is_named else _FEWEST_UNNAMED
+    # Counted per file, because each party may number its rows from 1.
+    if len(values) < fewest or len(set(zip(table.files, cells, strict=True))) > (1 - _REPEATED) * len(cells):
+        return False
+    return is_named or _decides_label(cells, values, parse_numbers(values, table.decimal), labels)
+
+
+def _decides_label(
+    cells: Sequence[str], values: Sequence[str], numbers: npt.NDArray[np.float64], labels: npt.NDArray[Any]
+) -> bool:
+    """Return whether all rows with one value have one label, which has nothing to do with the order of the values."""
+    # A number that is computed from a feature follows from it too, so only classes are evidence.
+    if labels.dtype.kind != "i" or (numbers % 1 > 0).any():
+        return False
+    label_of: dict[str, int] = {}
+    if any(label_of.setdefault(cell, label) != label for cell, label in zip(cells, labels.tolist(), strict=True)):
+        return False
+    most_frequent = np.bincount(labels).max() / len(labels)
+    ordered = np.array([label_of[value] for value in values])[np.argsort(numbers, kind="stable")]
+    jumps = np.count_nonzero(np.diff(ordered)) / len(values)
+    return bool((len(cells) - len(values)) * (1 - most_frequent) >= _SURPRISE and jumps >= _JUMPS)

@@ -1,0 +1,263 @@
+"""Find files that write a column differently than the other files of a data set, or than its schema.
+
+Parties export their tables from different systems. If one writes ``Yes`` for ``yes``, 1 for ``female`` or pounds for
+kilograms, training works, but the model is wrong for that party. What is certainly a mistake is refused. All else is a
+warning, because parties may really differ.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf, sqrt
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import MAX_VALUES, Column, Numbers, map_cells, normalise, read_numbers
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.table_encoding import Label, TableEncoding
+from flobc.learning.task_api.task import Indices
+
+_FEWEST_ROWS = 20
+"""Fewer rows may differ from the others by chance."""
+_UNKNOWN = 0.2
+"""If this share of a file's cells has values that others lack, it probably uses other codes."""
+_NEARLY_ALL = 0.9
+"""The same for a schema that lists only the most frequent values."""
+_SHIFT = 3.0
+"""Means differ if they are this many standard deviations apart. Weights in pounds and in kilograms are about 4."""
+_FACTOR = 8.0
+"""Standard deviations differ if one is this many times the other. Outliers alone often make it 3."""
+_SHOWN_WARNINGS = 8
+
+
+@dataclass(frozen=True)
+class Spread:
+    """The numbers that a column has in the file or schema ``name``. ``scale`` is their standard deviation.
+
+    ``count`` of the file's ``rows`` have a number. The last three fields keep their defaults if they are unknown.
+    """
+
+    name: str
+    mean: float
+    scale: float
+    rows: int = 0
+    count: int = 0
+    lowest: float = -inf
+    highest: float = inf
+    different: float = inf
+
+
+def require_same_spelling(table: Table, label: Label, labels: npt.NDArray[Any]) -> None:
+    """Check that files do not spell one class differently, such as ``yes`` and ``Yes.``.
+
+    **Shapes**: ``labels`` (N,). **Raises** DataError with the first line of the rarer spelling.
+    """
+    for usual, other in _list_similar_classes(label, labels):
+        usual_files, other_files = (
+            {table.files[row] for row in np.flatnonzero(labels == each).tolist()} for each in (usual, other)
+        )
+        if usual_files.isdisjoint(other_files):
+            raise DataError(
+                f"{table.locate(int(np.argmax(labels == other)))} has the {label.name} {label.classes[other]!r}, but "
+                f"{min(usual_files)} has {label.classes[usual]!r}; spell each class the same in all files."
+            )
+
+
+def require_trained_classes(
+    table: Table, label: Label, labels: npt.NDArray[Any], train: Indices, others: Iterable[Indices]
+) -> None:
+    """Check that validation and test each have a class that occurs in training. **Raises** DataError.
+
+    **Shapes**: ``labels`` (N,). ``train`` and each of ``others`` are the rows of a part.
+    """
+    for rows in others if label.classes else ():
+        if not np.isin(labels[rows], labels[train]).any():
+            known = _show(label.classes[each] for each in np.unique(labels[train]))
+            raise DataError(
+                f"{table.locate(rows[0])} has the {label.name} {label.classes[labels[rows[0]]]!r}, but the training "
+                f"data has only {known}; use the same classes in all files."
+            )
+
+
+def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> list[str]:
+    """Return a warning for each column in which a file of ``table`` disagrees with the others.
+
+    **Shapes**: ``labels`` (N,).
+    """
+    label = encoding.label
+    warnings = [
+        f"{table.locate(int(np.argmax(labels == other)))} has the {label.name} {label.classes[other]!r}, which is "
+        f"learnt as another class than {label.classes[usual]!r}; if they are one class, spell them the same."
+        for usual, other in _list_similar_classes(label, labels)
+        if len(label.classes[other]) > 1  # the letters a and A may well be two classes
+    ]
+    files = _list_files(table)
+    if len(files) < 2:
+        return shorten(warnings)
+    if label.classes:
+        warnings += compare_values(
+            label.name, _count([label.classes[each] for each in labels.tolist()], files), is_label=True
+        )
+    for column in _list_columns(table, encoding):
+        if column.kind == "category":
+            warnings += compare_values(column.name, _count(map_cells(table.columns[column.name], normalise), files))
+        else:
+            warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files))
+    return shorten(warnings)
+
+
+def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> list[str]:
+    """Return a warning for each column in which a file of ``table`` disagrees with ``encoding``.
+
+    ``name`` says where the encoding is from, such as ``the schema``. **Raises** DataError for a cell of the wrong kind.
+    """
+    files = _list_files(table)
+    warnings: list[str] = []
+    for column in _list_columns(table, encoding):
+        if column.kind == "number":
+            reference = Spread(name, column.mean, column.scale)
+            warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files), reference)
+            continue
+        cells = map_cells(table.columns[column.name], normalise)
+        limit = _UNKNOWN if len(column.values) < MAX_VALUES else _NEARLY_ALL
+        for file, rows in files.items():
+            counts = Counter(cells[row] for row in rows)
+            unknown = [value for value, _ in counts.most_common() if value not in column.values]
+            if sum(counts[value] for value in unknown) >= limit * len(rows) or _is_respelt(unknown, column.values):
+                warnings.append(
+                    f"{file} has {_show(unknown)} in column {column.name!r}, where {name} has {_show(column.values)}. "
+                    "The model ignores unknown values; use the same codes."
+                )
+    return shorten(warnings)
+
+
+def _list_files(table: Table) -> dict[str, list[int]]:
+    """Return the rows of each file, the largest file first."""
+    files = defaultdict(list)
+    for row, file in enumerate(table.files):
+        files[file].append(row)
+    return dict(sorted(files.items(), key=lambda item: -len(item[1])))
+
+
+def _list_columns(table: Table, encoding: TableEncoding) -> list[Column]:
+    """Return the categories and numbers, with a label that is a number. Dates differ between files by nature."""
+    label = encoding.label
+    target = () if label.classes else (Column(label.name, "number", label.mean, label.scale),)
+    columns = (*target, *encoding.columns)
+    return [column for column in columns if column.kind in ("category", "number") and column.name in table.columns]
+
+
+def _fold(value: str) -> str:
+    """Return a value without what differs between spellings. Signs stay, as in ``A-``, ``C++`` and ``<=50K``."""
+    return re.sub(r"(?<=[^\W\d])[\s_-]+(?=\w)", "", value.casefold().strip("'\"").rstrip(". "))
+
+
+def _is_respelt(unknown: Iterable[str], known: Iterable[str]) -> bool:
+    return not set(map(_fold, unknown)).isdisjoint(map(_fold, known))
+
+
+def _list_similar_classes(label: Label, labels: npt.NDArray[Any]) -> Iterator[tuple[int, int]]:
+    """Yield pairs of classes that differ only in spelling, the more frequent one first."""
+    usual: dict[str, int] = {}
+    for number, _ in Counter(labels.tolist()).most_common() if label.classes else ():
+        first = usual.setdefault(_fold(label.classes[number]), number)
+        if first != number:
+            yield first, number
+
+
+def _count(cells: Sequence[str], files: Mapping[str, list[int]]) -> dict[str, Counter[str]]:
+    return {file: Counter(cells[row] for row in rows) for file, rows in files.items()}
+
+
+def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bool = False) -> list[str]:
+    """Return a warning for each file whose values the other files lack. ``files`` counts each one's values."""
+    if len(files) < 2:
+        return []
+    everything: Counter[str] = Counter()
+    for counts in files.values():
+        everything.update(counts)
+    warnings = {}
+    for file, counts in files.items():
+        rows = counts.total()
+        others = [value for value, _ in (everything - counts).most_common()]
+        unknown = [value for value, count in counts.most_common() if count == everything[value]]
+        is_many = sum(counts[value] for value in unknown) >= _UNKNOWN * rows
+        # The codes 1 and 2 in place of 0 and 1 have few unknown cells if the second value is rare.
+        is_shifted = unknown and others[0] not in counts
+        # A file with one value, such as its own city, and a column with many values differ by nature.
+        has_codes = is_label or (len(everything) <= MAX_VALUES and (len(counts) > 1 or "" in counts))
+        if _is_respelt(unknown, others) or (has_codes and rows >= _FEWEST_ROWS and (is_many or is_shifted)):
+            warnings[file] = (
+                f"Only {file} has {_show(unknown)} in column {name!r}; the other files have {_show(others)}. If these "
+                "mean the same, use the same codes in all files."
+            )
+    if len(warnings) < len(files):
+        return list(warnings.values())
+    # Two files disagree only once. If each of many files has its own values, these describe the party, like its wards.
+    return list(warnings.values())[1:] if is_label or len(files) == 2 else []
+
+
+def _measure(numbers: Numbers, files: Mapping[str, list[int]]) -> list[Spread]:
+    spreads = []
+    for file, rows in files.items():
+        values = numbers[rows][~np.isnan(numbers[rows])]
+        if len(values):
+            limits = (float(values.min()), float(values.max()), len(np.unique(values)))
+            spreads.append(Spread(file, float(values.mean()), float(values.std()), len(rows), len(values), *limits))
+        else:
+            spreads.append(Spread(file, 0.0, 0.0, len(rows)))
+    return spreads
+
+
+def _find_typical(files: Sequence[Spread]) -> Spread | None:
+    """Return the file with the median mean, the first of two. Unlike pooled rows, no odd file can distort it."""
+    large = [file for file in files if file.count >= _FEWEST_ROWS]
+    means = sorted(file.mean for file in large)
+    middle = means[(len(means) - 1) // 2 : len(means) // 2 + 1]
+    return next((file for file in large if file.mean in middle), None)
+
+
+def compare_numbers(name: str, files: Sequence[Spread], reference: Spread | None = None) -> list[str]:
+    """Return a warning for each file whose numbers are missing, or far from the reference (default: a typical file)."""
+    reference = reference or _find_typical(files)
+    if reference is None:
+        return []
+    warnings = []
+    for file in files:
+        if not file.count and file.rows >= _FEWEST_ROWS:
+            warnings.append(
+                f"{file.name} has no values in column {name!r}, but {reference.name} has; they get the mean."
+            )
+        elif file.count >= _FEWEST_ROWS and _is_far(file, reference):
+            warnings.append(
+                f"{file.name} has the mean {file.mean:.3g} and the standard deviation {file.scale:.3g} in column "
+                f"{name!r}, but {reference.name} has {reference.mean:.3g} and {reference.scale:.3g}; check that both "
+                "use the same unit or codes."
+            )
+    return warnings
+
+
+def _is_far(file: Spread, reference: Spread) -> bool:
+    if file.lowest == file.highest or not reference.scale:  # a constant says nothing about its unit
+        return False
+    is_shifted = abs(file.mean - reference.mean) > _SHIFT * sqrt(file.scale * reference.scale)
+    is_outside = not file.lowest <= reference.mean <= file.highest  # the codes 1 and 2 for 0 and 1
+    is_scaled = not 1 / _FACTOR < file.scale / reference.scale < _FACTOR and file.different >= _FEWEST_ROWS
+    return is_shifted or is_outside or is_scaled
+
+
+def _show(values: Iterable[str]) -> str:
+    shown = [repr(value) if value else "empty cells" for value in values]
+    return ", ".join(shown[:4]) + (", ..." if len(shown) > 4 else "")
+
+
+def shorten(warnings: list[str]) -> list[str]:
+    """Return the first warnings, and the number of the others if there are many."""
+    hidden = len(warnings) - _SHOWN_WARNINGS
+    return warnings if hidden < 2 else [*warnings[:_SHOWN_WARNINGS], f"There are {hidden} more such differences."]

@@ -1,0 +1,153 @@
+"""Divide the rows of a table by time, and notice tables that need it.
+
+Rows that are close in time are often nearly equal. After a random split, the model has almost seen its test rows, so
+the test says little about later days.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import Numbers, parse_dates, parse_numbers, read_numbers, recognise_kind
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.task_api.task import Indices
+from flobc.text.did_you_mean import suggest
+
+_DATE = re.compile(r"\d{4}[-/]\d|\d\d?[./]\d\d?[./]\d{4}")
+_TIME_NAME = re.compile(r"(?<![a-z])(date|datetime|time|timestamp|ts|epoch|year|quarter|month|week|day|hour)(?![a-z])")
+_MONTH_FORMATS = {"%Y-%m": r"\d{4}-\d\d?", "%m.%Y": r"\d\d?\.(19|20)\d\d", "%m/%Y": r"\d\d?/\d{4}"}
+_FEWEST_ROWS = 50
+_SORTED = 0.8
+"""The share of steps that go in one direction. It is below 1, because time starts again for each file or shop."""
+_SMOOTH = 0.8
+"""Without a time column, only so high a correlation of neighbouring labels suggests a series."""
+_STANDARD_ERRORS = 4
+
+
+def read_times(table: Table, column: str) -> Numbers:
+    """Return a number for each row that grows with time. **Shapes**: (N,). **Raises** DataError if a row has none."""
+    if column not in table.columns:
+        raise DataError(
+            f"{table.name} has no column {column!r}{suggest(column, table.columns)} Give --split-by one of: "
+            f"{', '.join(list(table.columns)[:20])}."
+        )
+    times = _parse_times(table, column)
+    if np.isnan(times).all():
+        raise DataError(
+            f"--split-by needs numbers, or dates in one format such as 2024-12-31, but the column {column!r} of "
+            f"{table.name} has other values; to keep rows with equal values together, use --group-by."
+        )
+    for row in np.flatnonzero(np.isnan(times)).tolist():
+        raise DataError(
+            f"{table.locate(row)} has no time in column {column!r}, which --split-by needs; fill it in, or remove the "
+            "row."
+        )
+    return times
+
+
+def _parse_times(table: Table, name: str) -> Numbers:
+    cells = table.columns[name]
+    for form, pattern in _MONTH_FORMATS.items():  # first, because 01.2020 is also a number
+        if all(re.fullmatch(pattern, cell) for cell in cells if cell):
+            return parse_dates(cells, form)
+    column = recognise_kind(table, name)
+    if column.kind in ("date", "number"):
+        return read_numbers(column, table)
+    return parse_numbers(cells, table.decimal)  # row numbers are no numeric inputs, but they have an order
+
+
+def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | None) -> list[Indices]:
+    """Return the rows for training, validation and test, from old to new. Rows of one time stay together.
+
+    Validation and test each get about ``share`` of the rows, unless ``given`` names their rows already.
+    **Shapes**: ``times`` and ``given`` (N,). **Raises** DataError if nothing, or too little, is left to divide.
+    """
+    parts = {name: np.flatnonzero(given == name) for name in ("validation", "test")}
+    wanted = [name for name, rows in parts.items() if not len(rows)]
+    if not wanted:
+        raise DataError("The files already say which rows are for validation and test; leave out --split-by.")
+    free = np.setdiff1d(np.arange(len(times)), np.concatenate(list(parts.values())))
+    size = int(len(free) * share)
+    while wanted:
+        values, older = np.unique(np.sort(times[free]), return_index=True)
+        if len(values) <= len(wanted):
+            raise DataError(f"--split-by needs at least {len(wanted) + 1} different times, but finds {len(values)}.")
+        # Each earlier part needs a time of its own.
+        start = values[len(wanted) + np.abs(len(free) - older[len(wanted) :] - size).argmin()]
+        parts[wanted.pop()] = free[times[free] >= start]
+        free = free[times[free] < start]
+    return [free, parts["validation"], parts["test"]]
+
+
+def describe_periods(table: Table, column: str, times: Numbers, parts: Sequence[Indices]) -> str:
+    """Return the number of rows and the first and last time of training, validation and test."""
+    cells = table.columns[column]
+    periods = (
+        f"{name} {len(rows)} rows, {cells[rows[times[rows].argmin()]]} to {cells[rows[times[rows].argmax()]]}"
+        for name, rows in zip(("training", "validation", "test"), parts, strict=True)
+    )
+    return f"split by {column}: {'; '.join(periods)}"
+
+
+def describe_time_order(table: Table, names: Sequence[str], labels: npt.NDArray[Any], *, has_groups: bool) -> list[str]:
+    """Return a warning for a table that is split at random, if it looks ordered by one of the columns ``names``.
+
+    **Shapes**: ``labels`` (N,), class numbers or targets.
+    """
+    if len(table) < _FEWEST_ROWS:
+        return []
+    risk = "but its rows are split at random, so the test results may be far better than on later rows"
+    for name in names:
+        if _orders_rows(table, name, labels):
+            return [
+                f"{table.name} looks ordered in time by {name!r}, {risk}; test on the newest rows with --split-by "
+                f"{shlex.quote(name)}."
+            ]
+    if labels.dtype.kind == "f" and not has_groups and _correlate(labels) > _SMOOTH and not _is_sorted(labels):
+        return [
+            f"{table.name} has nearly equal labels in neighbouring rows, like a time series, {risk}; name a column "
+            "with the time or the row's number in --split-by."
+        ]
+    return []
+
+
+def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
+    words = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()
+    is_date = "timestamp" in words or any(map(_DATE.match, table.columns[name][:_FEWEST_ROWS]))
+    if not (is_date or _TIME_NAME.search(words)) or re.search(r"birth|born|\bdob\b", words):
+        return False
+    try:
+        times = _parse_times(table, name)
+    except DataError:  # --split-by could not read this column either
+        return False
+    # Shuffled, because rows of one time may be sorted by their label.
+    rows = np.random.default_rng(0).permutation(np.flatnonzero(~np.isnan(times)))
+    if len(np.unique(times[rows])) < 3:
+        return False
+    by_time = labels[rows[np.argsort(times[rows], kind="stable")]]
+    # A number such as a year of construction may predict the label without being the time of the row.
+    is_drifting = is_date and _correlate(by_time) > _STANDARD_ERRORS / len(rows) ** 0.5
+    return bool(is_drifting or _is_sorted(times[~np.isnan(times)]))
+
+
+def _is_sorted(values: npt.NDArray[Any]) -> bool:
+    steps = np.diff(values)
+    return bool(max((steps > 0).sum(), (steps < 0).sum()) >= _SORTED * np.count_nonzero(steps))
+
+
+def _correlate(labels: npt.NDArray[Any]) -> float:
+    """Return how alike neighbouring labels are: about 0 in a random order, and at most 1."""
+    if labels.dtype.kind == "f":
+        neighbours = np.mean(np.diff(labels.astype(np.float64)) ** 2)
+        strangers = 2 * labels.var(dtype=np.float64)
+    else:
+        neighbours = np.mean(labels[1:] != labels[:-1])
+        strangers = 1 - np.sum((np.bincount(labels) / len(labels)) ** 2)
+    return float(1 - neighbours / strangers) if strangers else 0.0

@@ -1,0 +1,128 @@
+"""Turn chats into tokens with a model's own template, and mark the tokens of the answers.
+
+**Theory of operation.** transformers renders and tokenizes a chat. Its mask of the answers needs marks that most
+templates lack. So an answer is found as trl finds a completion: it is what the template adds to the generation prompt.
+Some templates write the last answer differently from earlier ones. An earlier one then reaches from its text to the
+next special token. Each answer includes its end token, or the model would never learn to stop.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.chats import Chat
+from flobc.learning.frameworks.pytorch.objectives import IGNORED
+from flobc.learning.task_api.task import Examples
+
+
+@dataclass(frozen=True, eq=False)
+class EncodedChats:
+    """The ``examples`` of the chats at the indices ``kept``, and ``warnings`` about chats that were too long."""
+
+    examples: Examples
+    kept: list[int]
+    warnings: list[str]
+
+
+def encode_chats(tokenizer: Any, chats: Sequence[Chat], max_length: int) -> EncodedChats:
+    """Return chats as tokens, cut after ``max_length``. All labels outside the answers are -100.
+
+    **Shapes**: ``input_ids``, ``attention_mask`` and labels (N, most tokens), padded at the end.
+    **Raises** UsageError if the tokenizer has no template, and DataError if the template refuses a chat.
+    """
+    encoded = [_encode_chat(tokenizer, chat) for chat in chats]
+    kept = [index for index, (_, is_answer) in enumerate(encoded) if is_answer[1:max_length].any()]
+    if not kept:
+        raise DataError(f"No chat has an answer within its first {max_length} tokens; raise max_length.")
+    shape = (len(kept), min(max_length, max(len(encoded[index][0]) for index in kept)))
+    inputs = np.full(shape, tokenizer.pad_token_id or 0, np.int32)
+    mask = np.zeros(shape, np.int8)
+    labels = np.full(shape, IGNORED, np.int64)
+    for row, index in enumerate(kept):
+        tokens, is_answer = (each[:max_length] for each in encoded[index])
+        inputs[row, : len(tokens)] = tokens
+        mask[row, : len(tokens)] = 1
+        labels[row, : len(tokens)] = np.where(is_answer, tokens, IGNORED)
+    cut = sum(len(tokens) > max_length for tokens, _ in encoded)
+    lost = len(chats) - len(kept)
+    warning = (
+        f"{cut} of {len(chats)} chats are cut after {max_length} tokens, and {lost} are left out because no answer "
+        "remains; raise max_length (`flobc docs chats`)."
+    )
+    examples = Examples({"input_ids": inputs, "attention_mask": mask}, labels)
+    return EncodedChats(examples, kept, [warning] if cut or lost else [])
+
+
+def encode_question(tokenizer: Any, chat: Chat) -> list[int]:
+    """Return the tokens after which a model writes a chat's last answer. **Raises** like :func:`encode_chats`."""
+    text = _render(tokenizer, chat, chat.question, is_prompt=True)
+    return list(tokenizer(text, add_special_tokens=chat.is_plain, verbose=False)["input_ids"])
+
+
+def _encode_chat(tokenizer: Any, chat: Chat) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+    """Return a chat's tokens, and whether each belongs to an answer."""
+    text = _render(tokenizer, chat, chat.messages)
+    # A template writes the special tokens itself.
+    encoded = tokenizer(text, add_special_tokens=chat.is_plain, return_offsets_mapping=True, verbose=False)
+    if "offset_mapping" not in encoded:
+        raise UsageError(f"{tokenizer.name_or_path} has no fast tokenizer, which chats need; choose another model.")
+    starts, stops = np.array(encoded["offset_mapping"]).reshape(-1, 2).T
+    is_answer = np.zeros(len(starts), bool)
+    stop = 0
+    for index in chat.answers:
+        start, stop = _find_answer(tokenizer, chat, index, text, stop)
+        is_answer |= (stops > start) & (starts < stop)
+    return np.array(encoded["input_ids"], np.int32), is_answer
+
+
+def _find_answer(tokenizer: Any, chat: Chat, index: int, text: str, after: int) -> tuple[int, int]:
+    """Return where the message ``index`` starts and stops in the chat's ``text``, behind the position ``after``."""
+    prompt = _render(tokenizer, chat, chat.messages[:index], is_prompt=True)
+    answered = text if index == len(chat.messages) - 1 else _render(tokenizer, chat, chat.messages[: index + 1])
+    start = max(after, len(os.path.commonprefix([prompt, text])))  # noqa: RUF071 - texts, not paths
+    if text.startswith(answered) and text.startswith(prompt):
+        return start, len(answered)
+    question, answer = ((each.get("content") or "").strip() for each in chat.messages[index - 1 : index + 1])
+    if (asked := text.find(question, after)) >= 0:  # the question may quote the answer
+        start = max(start, asked + len(question))
+    start = text.find(answer.rpartition("</think>")[2].strip(), start)  # such templates drop earlier reasoning
+    special = [token.content for token in tokenizer.added_tokens_decoder.values() if token.special]
+    ends = [place + len(token) for token in special if (place := text.find(token, start)) >= 0]
+    if start < 0 or not ends:
+        raise DataError(
+            f"The chat template of {tokenizer.name_or_path} rewrites answers, so they cannot be found; give each line "
+            "a prompt and one completion."
+        )
+    return start, min(ends)
+
+
+def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *, is_prompt: bool = False) -> str:
+    if chat.is_plain:
+        text = "".join(message["content"] for message in messages)
+        end: str = tokenizer.eos_token or ""
+        return text if is_prompt else text.removesuffix(end) + end
+    if not tokenizer.chat_template:
+        raise UsageError(
+            f"{tokenizer.name_or_path} has no chat template; choose a model for chats, whose name often ends in "
+            "Instruct, or give each line a prompt and a completion as plain texts."
+        )
+    # These are no variables of the template: they would replace it, or change how it is applied.
+    reserved = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
+    if refused := (chat.options.keys() & reserved) - {"tools", "documents"}:
+        raise DataError(
+            f"A chat's chat_template_kwargs set {min(refused)}, which would override the model's template; remove it."
+        )
+    try:
+        options = {**chat.options, "tokenize": False, "add_generation_prompt": is_prompt}
+        return str(tokenizer.apply_chat_template(list(messages), **options))
+    except Exception as error:  # a template may raise anything
+        roles = ", ".join(message["role"] for message in messages)
+        raise DataError(f"The model's template refuses a chat with the roles {roles} ({error}); change it.") from error

@@ -1,0 +1,255 @@
+"""Calls a Flower app.
+
+**Theory of operation.** A Flower app consists of a ClientApp, which trains and evaluates, and a ServerApp, which holds
+the first model, the configuration and a strategy. On a chain, the validators replace the strategy's aggregation. So the
+ServerApp runs only until it wants to train for the first time. At this moment, :class:`ServerPlan` keeps the model, the
+strategy's configuration of each round, and the central evaluation. Afterwards, the ClientApp is called, and the
+strategy gets the results of its evaluations.
+
+The calls use the process's default random generators and the app's global variables. Therefore, only one thread at a
+time may call an app.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NoReturn
+
+from flwr.app import Context, Message, RecordDict
+from flwr.common import Code, GetParametersIns, Parameters
+from flwr.common.config import get_fused_config_from_dir, get_project_config, parse_config_args
+from flwr.compat.common import recorddict_compat as classic
+from flwr.server.strategy import FedAvg as ClassicFedAvg
+from flwr.serverapp import server_app as server_module
+from flwr.serverapp.strategy import Strategy
+from flwr.supercore.object_ref import load_app
+from flwr.supercore.task_identity import TaskIdentity
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.frameworks.flower.module_globals import ModuleGlobals, find_modules
+from flobc.learning.frameworks.flower.record_encoding import decode_records, encode_records
+from flobc.learning.frameworks.flower.strategy_adapter import (
+    EVALUATE,
+    NODES,
+    RUN,
+    SERVER_NODE,
+    AnsweringGrid,
+    Arrays,
+    ClassicPlan,
+    Instructions,
+    MessagePlan,
+    Metrics,
+    OwnStartPlan,
+    ServerPlan,
+    StrategyPlan,
+    TrainingReached,
+    get_node_id,
+    read_metrics,
+)
+from flobc.text.did_you_mean import suggest
+
+NodeConfig = dict[str, Any]
+
+logger = logging.getLogger(__name__)
+
+_START = inspect.signature(Strategy.start)
+_MAX_RETRIES = 10
+
+
+class FlowerApp:
+    """A folder with a Flower app. Only one thread at a time may use it.
+
+    ``overrides`` change the app's configuration, as ``--run-config`` of ``flwr run`` does: ``"key=1 other='text'"``.
+
+    **Raises** UsageError if the folder holds no complete app, or the configuration has no such key.
+    """
+
+    def __init__(self, folder: Path, overrides: str = "") -> None:
+        logging.getLogger("flwr").setLevel(logging.ERROR)  # otherwise it reports each of our calls
+        TaskIdentity.task_id = 1
+        TaskIdentity.run_id = RUN
+        TaskIdentity.node_id = SERVER_NODE
+        # flwr raises ValueError, FileNotFoundError and exceptions of the library click
+        try:
+            project = get_project_config(folder)
+            known = get_fused_config_from_dir(folder, {})
+        except Exception as error:
+            raise UsageError(f"The folder {folder} holds no Flower app that can run: {error}") from error
+        try:
+            changes = parse_config_args([overrides])
+        except Exception as error:
+            raise UsageError(
+                f"The configuration {overrides!r} is not valid: {error} Write it as for --run-config, with texts in "
+                'quotes: penalty="l1".'
+            ) from error
+        for name in changes:
+            if name not in known:
+                raise UsageError(f"The app in {folder} has no configuration {name!r}{suggest(name, known)}")
+        self._run_config = {**known, **changes}
+        components = project["tool"]["flwr"]["app"]["components"]
+        self.name: str = project["project"]["name"]
+        self._client = load_app(components["clientapp"], UsageError, folder)
+        self._server = load_app(components["serverapp"], UsageError, folder)
+        self._has_warned = False
+        modules = find_modules(folder)
+        self._at_server, self._at_asked, self._at_clients = (ModuleGlobals(modules) for _ in range(3))
+
+    def start_server(self, partitions: int = 0) -> ServerPlan:
+        """Run the ServerApp until it wants to train, and return its plan. **Raises** UsageError if it never does.
+
+        ``partitions`` is the number of clients that the server sees; 0: unknown.
+
+        Some apps create a folder for their results, and name it after the current second. If this folder exists,
+        because the same app has just started elsewhere too, this method waits and tries again.
+        """
+        for _ in range(_MAX_RETRIES):
+            with suppress(FileExistsError):
+                return self._start_server(partitions)
+            time.sleep(1)
+        return self._start_server(partitions)
+
+    def _start_server(self, partitions: int) -> ServerPlan:
+        own: list[Mapping[str, Any]] = []
+        clients = partitions or NODES
+
+        def catch_strategy(*arguments: Any, **named: Any) -> NoReturn:
+            given = _START.bind(*arguments, **named).arguments
+            raise TrainingReached(lambda: StrategyPlan(self._at_server, given, clients))
+
+        def catch_classic(*, server: Any = None, strategy: Any = None, **_: Any) -> NoReturn:
+            chosen_strategy = strategy or getattr(server, "strategy", None) or ClassicFedAvg()
+            raise TrainingReached(lambda: ClassicPlan(self._at_server, chosen_strategy, self._get_parameters, clients))
+
+        def catch_message(first: Sequence[Message]) -> NoReturn:
+            if own:
+                raise TrainingReached(lambda: OwnStartPlan(self._at_server, own[-1], first, clients))
+            raise TrainingReached(lambda: MessagePlan(self._at_server, first, clients))
+
+        context = Context(RUN, SERVER_NODE, {}, RecordDict(), dict(self._run_config))
+        grid = AnsweringGrid(clients, partial(self._call, self._at_asked), catch_message)
+        with (
+            self._at_server.used(),
+            _recording_own_starts(own),
+            _replaced(Strategy, "start", catch_strategy),
+            _replaced(server_module, "start_grid", catch_classic),
+        ):
+            try:
+                self._server(grid, context)
+            except TrainingReached as reached:
+                return reached.build_plan()
+        raise UsageError(f"The ServerApp of {self.name} ended without training; FLoBC needs its first model.")
+
+    def train(
+        self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes
+    ) -> tuple[Arrays, Metrics, bytes]:
+        """Return the model that the ClientApp trained, its metrics, and its new ``context.state``."""
+        context = self._build_context(node, state)
+        reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
+        if context.state and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "The ClientApp of %s keeps %s in context.state. Each trainer keeps its state, but validators score "
+                "updates with an empty one. If they reject good updates for that reason, use --scoring none.",
+                self.name,
+                ", ".join(map(repr, context.state)),
+            )
+        records = list(reply.array_records.values())
+        if len(records) != 1:
+            raise UsageError(f"The ClientApp of {self.name} returned {len(records)} groups of arrays, not one model.")
+        kept = encode_records({context.node_id: context.state}) if context.state else b""
+        return {name: array.numpy() for name, array in records[0].items()}, _read_reply(reply), kept
+
+    def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes) -> Metrics | None:
+        """Return the metrics of the ClientApp's evaluation, or None if it has none. Its new state is dropped."""
+        reply = self.request_evaluation(arrays, instructions, node, state)
+        return None if reply is None else _read_reply(reply)
+
+    def request_evaluation(
+        self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes
+    ) -> RecordDict | None:
+        """Return the ClientApp's whole reply to an evaluation, or None if it does not evaluate."""
+        context = self._build_context(node, state)
+        try:
+            reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
+        except ValueError as error:
+            if str(error).startswith(f"No {EVALUATE} function registered"):
+                return None
+            raise
+        status = reply.config_records.get("evaluateres.status", {})
+        return None if status.get("code") == Code.EVALUATE_NOT_IMPLEMENTED.value else reply
+
+    def _get_parameters(self) -> Parameters:
+        asked = classic.getparametersins_to_recorddict(GetParametersIns({}))
+        reply = self._call(self._at_asked, asked, "get_parameters", {"partition-id": 0, "num-partitions": 1})
+        response = classic.recorddict_to_getparametersres(reply, keep_input=True)
+        if response.status.code is not Code.OK:
+            raise UsageError(
+                f"Neither the strategy nor the client of {self.name} has a first model; pass initial_parameters to the "
+                "strategy, or implement get_parameters in the client."
+            )
+        return response.parameters
+
+    def _call(self, variables: ModuleGlobals, content: RecordDict, kind: str, node: NodeConfig) -> RecordDict:
+        """Call the ClientApp with an empty state."""
+        return self._send(variables, content, kind, self._build_context(node, b""))
+
+    def _build_context(self, node: NodeConfig, state: bytes) -> Context:
+        try:
+            (records,) = decode_records(state).values() if state else [RecordDict()]
+        except ValueError as error:
+            raise DataError(f"The stored state of a client of {self.name} is damaged; restore or delete it.") from error
+        return Context(RUN, get_node_id(int(node["partition-id"])), dict(node), records, dict(self._run_config))
+
+    def _send(self, variables: ModuleGlobals, content: RecordDict, kind: str, context: Context) -> RecordDict:
+        with variables.used():
+            reply = self._client(Message(content, dst_node_id=context.node_id, message_type=kind), context)
+        if reply.has_error():
+            raise DataError(f"The ClientApp of {self.name} could not {kind}: {reply.error.reason}")
+        return reply.content
+
+
+def _read_reply(content: RecordDict) -> Metrics:
+    # The reply of a NumPyClient has a record with its status code, which is no metric.
+    configs = [record for name, record in content.config_records.items() if not name.endswith(".status")]
+    return read_metrics([*configs, *content.metric_records.values()])
+
+
+@contextmanager
+def _recording_own_starts(calls: list[Mapping[str, Any]]) -> Iterator[None]:
+    """Context manager: add to ``calls`` the arguments of each ``start`` that is the own method of an app's strategy."""
+
+    def record(start: Callable[..., Any]) -> Callable[..., Any]:
+        signature = inspect.signature(start)
+
+        def replacement(*arguments: Any, **named: Any) -> Any:
+            calls.append(signature.bind(*arguments, **named).arguments)
+            return start(*arguments, **named)
+
+        return replacement
+
+    with ExitStack() as stack:
+        for kind in _list_subclasses(Strategy):
+            if "start" in vars(kind):
+                stack.enter_context(_replaced(kind, "start", record(kind.start)))
+        yield
+
+
+def _list_subclasses(kind: Any) -> set[Any]:
+    return {subclass for child in kind.__subclasses__() for subclass in (child, *_list_subclasses(child))}
+
+
+@contextmanager
+def _replaced(holder: Any, name: str, value: Any) -> Iterator[None]:
+    """Context manager: replace an attribute of flwr."""
+    before = getattr(holder, name)
+    setattr(holder, name, value)
+    try:
+        yield
+    finally:
+        setattr(holder, name, before)

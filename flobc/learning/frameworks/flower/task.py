@@ -1,0 +1,410 @@
+"""The task ``flower:PATH``: trains a Flower app without changes to it.
+
+Each trainer calls the ClientApp's ``train`` with a partition of its own, and each validator its ``evaluate``. The app
+loads its data itself. So the ``Examples`` of this task only say which partition the app must load.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stdout
+from dataclasses import fields
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.frameworks.flower.metric_names import MetricNames, Metrics, count_examples, find_training_loss
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.task_api.capabilities import Suggestions
+from flobc.learning.task_api.shuffled_labels import NO_SKILL
+from flobc.learning.task_api.task import (
+    DataSource,
+    Evaluation,
+    Examples,
+    ModelInfo,
+    Splits,
+    TensorInfo,
+    TrainResult,
+    TrainSettings,
+    Vector,
+    compute_tensor_digest,
+)
+from flobc.protocol.genesis import TensorKind
+from flobc.protocol.parameter_fields import PPM
+
+if TYPE_CHECKING:
+    from flobc.learning.frameworks.flower.app import FlowerApp
+    from flobc.learning.frameworks.flower.strategy_adapter import Arrays, ServerPlan
+
+logger = logging.getLogger(__name__)
+
+_METRICS = re.compile(r"""(?<!\S)(loss|accuracy)-metric=["']?([^\s"']+)["']?(?!\S)""")
+_PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
+_AT_CLIENT = 0
+_AT_SERVER = 1
+"""Labels of the examples: whether the ClientApp evaluates the partition, or the ServerApp if it can."""
+_STATISTICS: dict[str, TensorKind] = {"running_mean": "buffer", "running_var": "variance"}
+_CLEAR_LEAD = 0.02
+"""A loss that is lower by a smaller share may be chance. Apps do not report its variance."""
+
+
+def build_flower_task(path: str, overrides: str) -> FlowerTask:
+    """Return the task for the app in a folder. ``overrides`` is empty or ``key=value key=value``.
+
+    The values change the app's configuration. Three are for FLoBC: ``num-partitions``, by default one per trainer,
+    and ``loss-metric`` and ``accuracy-metric``, which name metrics of the app's evaluation.
+
+    **Raises** UsageError if there is no usable app.
+    """
+    folder = Path(path).expanduser()
+    if not path or not (folder / "pyproject.toml").is_file():
+        raise UsageError(
+            f"There is no Flower app in {path or 'the empty path'!r}: the file pyproject.toml is missing. Give the "
+            "folder that flwr new created, as flower:PATH."
+        )
+    from flobc.learning.frameworks.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
+
+    partitions = _PARTITIONS.search(overrides)
+    with redirect_stdout(sys.stderr):  # an app may print while it is imported, and stdout is for results
+        app = FlowerApp(folder, _METRICS.sub("", _PARTITIONS.sub("", overrides)))
+    return FlowerTask(app, int(partitions[1]) if partitions else 0, MetricNames(**dict(_METRICS.findall(overrides))))
+
+
+class FlowerTask:
+    """A Flower app as a task.
+
+    The vector holds the app's arrays of floating-point numbers. Other arrays, such as BatchNorm's counters, keep their
+    first value.
+    """
+
+    default_settings = TrainSettings()
+    has_own_loop = True
+    is_serial = True
+
+    def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:
+        self._names = names or MetricNames()
+        self._has_warned = False
+        self._app = app
+        self._fixed = partitions
+        self._partitions = partitions
+        self._plans: dict[int, ServerPlan] = {}
+        self._nodes: list[dict[str, Any]] = []
+        self.name = app.name
+
+    @property
+    def _plan(self) -> ServerPlan:
+        return self._get_plan(self._partitions)
+
+    def _get_plan(self, clients: int) -> ServerPlan:
+        """Return the plan of a ServerApp that sees this many clients."""
+        if clients not in self._plans:
+            with _calling(0):
+                if clients not in self._plans:  # another thread may have been first
+                    self._plans[clients] = self._app.start_server(clients)
+        return self._plans[clients]
+
+    @cached_property
+    def _info(self) -> ModelInfo:
+        info = ModelInfo(tuple(_describe(name, array) for name, array in self._plan.arrays.items()))
+        if not info.size:
+            raise UsageError(
+                f"The first model of {self.name} has no floating-point numbers, so it cannot be averaged. A chain "
+                "trains networks and linear models, but no trees such as those of XGBoost."
+            )
+        return info
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return the preset that computes Flower's model, with the optimiser and the sample of the app's strategy."""
+        plan = self._get_plan(self._fixed or trainers)
+        selected_ppm = min(PPM, plan.count_selected() * PPM // max(1, plan.clients))
+        values = {"preset": "flower", "server_optimizer": "none", **plan.optimizer, "participation": selected_ppm / PPM}
+        reason = 'a Flower app has training settings of its own, as in --task "flower:PATH local-epochs=2"'
+        return Suggestions(values, dict.fromkeys((item.name for item in fields(TrainSettings)), reason))
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """Sentences about what the chain computes otherwise than the app's ServerApp would."""
+        plan = self._plan
+        notes = list(self._describe_aggregation())
+        notes.append(
+            "unlike Flower's server, validators reject updates that they find harmful, unless --scoring is none"
+        )
+        if plan.evaluates_centrally:
+            notes.append(
+                "the app's central evaluation runs beside the training, so the configuration of a round must not "
+                "depend on its results"
+            )
+        if plan.own_loop:
+            notes.append(f"{plan.own_loop} runs only until the first training; what it does between rounds is left out")
+        selected = plan.count_selected()
+        if plan.needed > plan.clients:
+            notes.append(f"the app's strategy needs {plan.needed} clients and sees as many, but {plan.clients} train")
+        elif self._partitions and selected < plan.clients:
+            notes.append(
+                f"the app's strategy selects {selected} of {plan.clients} clients, and so does the preset flower "
+                "unless --participation is given; the chain draws them, and one that the strategy has not selected "
+                "gets the configuration of the first selected one"
+            )
+        return notes
+
+    def _describe_aggregation(self) -> Sequence[str]:
+        name = self._plan.replaced
+        if self._plan.optimizer:
+            options = " ".join(f"--{key.replace('_', '-')} {value}" for key, value in self._plan.optimizer.items())
+            has_statistics = any(tensor.kind in _STATISTICS.values() for tensor in self._info.tensors)
+            apart = "; unlike Flower, the chain only averages running statistics" if has_statistics else ""
+            return (f"the app's strategy corresponds to {options}, which the preset flower uses unless changed{apart}",)
+        if name is None:
+            return ()
+        lost = ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""
+        return (f"the chain's aggregation replaces that of the app's strategy {name}{lost}",)
+
+    def model_info(self) -> ModelInfo:
+        """Return the arrays that the ServerApp sends."""
+        return self._info
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return the first model of the ServerApp."""
+        with _calling(seed):
+            return self.pack(self._app.start_server(self._partitions).arrays)
+
+    def load(self, source: DataSource) -> Splits:
+        """Refuse, because only the app can load its data. **Raises** UsageError."""
+        raise UsageError(f"{self.name} is a Flower app, which loads its data itself; there is nothing to split.")
+
+    def load_partitions(self, source: DataSource, partitions: int) -> Splits:
+        """Return an example for each partition. The app gets these values as its ``node_config``."""
+        self._partitions = partitions = self._fixed or partitions
+        node: dict[str, npt.NDArray[Any]] = {
+            "partition-id": np.arange(partitions),
+            "num-partitions": np.full(partitions, partitions),
+        }
+        if source.directory is not None:
+            node["data-path"] = np.full(partitions, str(source.directory))
+        clients = Examples(node, np.full(partitions, _AT_CLIENT))
+        self._nodes = _list_nodes(clients)
+        return Splits(clients, clients, Examples(node, np.full(partitions, _AT_SERVER)))
+
+    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Let the ClientApp train on its partition, with an empty ``context.state``."""
+        return self.train_with_state(vector, examples, settings, seed, b"")[0]
+
+    def get_feedback_receiver(self) -> str | None:
+        """Return the app's strategy, if the app's own code gets the results of the clients' evaluations."""
+        return self._plan.listener and f"the app's strategy {self._plan.listener}"
+
+    def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
+        """Return the replies of the clients that the strategy asks to evaluate this model."""
+        from flobc.learning.frameworks.flower import record_encoding, strategy_adapter  # noqa: PLC0415 - needs flwr
+
+        arrays = self._unpack(vector)
+        nodes = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
+        replies = {}
+        with _calling(0):
+            selected = self._follow(self._partitions, feedback).select_evaluations(len(feedback) + 1)
+            for node_id in filter(nodes.__contains__, selected):  # a strategy may see more clients than there are
+                state = _get_state(states, nodes[node_id])
+                reply = self._app.request_evaluation(arrays, selected[node_id], nodes[node_id], state)
+                if reply is not None:
+                    replies[node_id] = reply
+        return record_encoding.encode_records(replies)
+
+    def _follow(self, clients: int, feedback: Sequence[bytes]) -> ServerPlan:
+        """Return the plan of a ServerApp that has got these results. One that has followed another run starts anew."""
+        if not self._get_plan(clients).can_follow(feedback):
+            with _calling(0):
+                self._plans[clients] = self._app.start_server(clients)
+        self._plans[clients].follow(feedback)
+        return self._plans[clients]
+
+    def train_with_state(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
+    ) -> tuple[TrainResult, bytes]:
+        """Let the ClientApp train with this ``context.state``, as if no evaluation had had results."""
+        return self.train_with_feedback(vector, examples, settings, seed, state, feedback=[b""] * (settings.round - 1))
+
+    def train_with_feedback(
+        self,
+        vector: Vector,
+        examples: Examples,
+        settings: TrainSettings,
+        seed: int,
+        state: bytes,
+        *,
+        feedback: Sequence[bytes],
+    ) -> tuple[TrainResult, bytes]:
+        """Let the ClientApp train with this ``context.state``, as the strategy wants it after the earlier ``feedback``.
+
+        **Raises** UsageError if the app returns another model.
+        """
+        (node,) = _list_nodes(examples)
+        with _calling(seed):
+            plan = self._follow(node["num-partitions"], feedback)
+            instructions = plan.get_training(settings.round or 1, node["partition-id"])
+            arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
+        count = round(metrics[plan.weighted_by]) if plan.weighted_by in metrics else count_examples(metrics)
+        return TrainResult(self.pack(arrays), count, find_training_loss(metrics)), state
+
+    def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
+        """Let the app evaluate the model. Without accuracy among the app's metrics, the accuracy is NaN.
+
+        Clients evaluate for validators, and the server measures the test accuracy. If one of them does not evaluate,
+        the other does it. **Raises** UsageError if none of them returns a loss, or if it is unclear which metric it is.
+        """
+        metrics, count = self._evaluate(vector, examples)
+        return Evaluation(metrics["loss"], metrics.get("accuracy", float("nan")), count)
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return ``loss``, ``accuracy`` if the app has one, and all its other metrics. See :meth:`evaluate`."""
+        return self._evaluate(vector, examples)[0]
+
+    def measure_round(
+        self, vector: Vector, examples: Examples, height: int, states: Sequence[bytes]
+    ) -> dict[str, float]:
+        """Return the same as :meth:`measure`. The server gets the round, and each client its trainer's state."""
+        return self._evaluate(vector, examples, height, states)[0]
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return a warning if the model, of shape (D,), is no better than its biases alone, which answer constantly.
+
+        The app keeps its labels to itself. Only clients evaluate, because a server may store each model that it gets.
+        """
+        arrays = self._unpack(vector)
+        weights = [tensor.name for tensor in self._info.tensors if tensor.kind == "train" and len(tensor.shape) > 1]
+        if not weights:
+            return []
+        biases = self._unpack(vector) | {name: np.zeros_like(arrays[name]) for name in weights}
+        try:
+            with _calling(0):
+                results = [self._evaluate_at_clients(each, _list_nodes(test)) for each in (arrays, biases)]
+            if not all(results):
+                return []
+            (own, count), (constant, _) = map(self._average, results)
+        except (DataError, UsageError) as error:
+            logger.warning("The model of %s cannot be compared with a constant answer: %s", self.name, error)
+            return []
+        evidence = _compare(own, constant, count)
+        return [f"{NO_SKILL}: {evidence}. Try more --rounds, and check the app's data and settings."] * bool(evidence)
+
+    def _evaluate(
+        self, vector: Vector, examples: Examples, number: int = 1, states: Sequence[bytes] = ()
+    ) -> tuple[dict[str, float], int]:
+        """Return the mean of each metric over all evaluations, weighted by their examples, and the examples' number."""
+        arrays = self._unpack(vector)
+        nodes = _list_nodes(examples)
+        with _calling(0):
+            if examples.labels[0] == _AT_CLIENT:
+                parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, 1, needs_loss=True)
+            else:
+                parts = self._evaluate_at_server(arrays, number, needs_loss=False)
+                parts = parts or self._evaluate_at_clients(arrays, nodes, states)
+        if not parts:
+            raise UsageError(
+                f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
+                f"return a metric named {self._names.loss or 'loss'} from a function with @app.evaluate() in the "
+                "ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
+            )
+        loss = self._names.find_loss(parts[0])
+        if loss is not None and self._names.is_guessed(loss) and not self._has_warned:
+            self._has_warned = True
+            logger.warning("FLoBC takes the app's metric %s as its loss; loss-metric=NAME chooses another.", loss)
+        return self._average(parts)
+
+    def _average(self, parts: Sequence[Metrics]) -> tuple[dict[str, float], int]:
+        weights = [count_examples(part) for part in parts]
+        renamed = [self._names.rename(part) for part in parts]
+        names = dict.fromkeys(name for part in renamed for name in part)
+        values = {name: [part.get(name, np.nan) for part in renamed] for name in names}
+        return {name: float(np.average(each, weights=weights)) for name, each in values.items()}, sum(weights)
+
+    def _evaluate_at_clients(
+        self, arrays: Arrays, nodes: Iterable[dict[str, Any]], states: Sequence[bytes] = ()
+    ) -> list[Metrics]:
+        """Return the metrics of each partition, or nothing if clients return no loss."""
+        parts: list[Metrics] = []
+        for node in nodes:
+            instructions = self._get_plan(node["num-partitions"]).get_evaluation(node["partition-id"])
+            metrics = self._app.evaluate(arrays, instructions, node, _get_state(states, node))
+            if metrics is None or self._names.find_loss(metrics) is None:
+                return []
+            parts.append(metrics)
+        return parts
+
+    def _evaluate_at_server(self, arrays: Arrays, number: int, *, needs_loss: bool) -> list[Metrics]:
+        """Return the ServerApp's metrics, if they have a loss or, without ``needs_loss``, an accuracy."""
+        metrics = self._plan.evaluate_centrally(arrays, number) or {}
+        is_useful = self._names.find_loss(metrics) or (not needs_loss and self._names.find_accuracy(metrics))
+        return [metrics] if is_useful else []
+
+    def pack(self, arrays: Mapping[str, npt.NDArray[Any]]) -> Vector:
+        """Return the vector of a model. **Raises** UsageError if its arrays are not those of the first model."""
+        shapes = {tensor.name: tensor.shape for tensor in self._info.tensors}
+        actual_shapes = {name: array.shape for name, array in arrays.items()}
+        if actual_shapes != shapes:
+            odd = next(iter({**shapes, **actual_shapes}.items() - shapes.items()), None) or next(iter(shapes.items()))
+            raise UsageError(
+                f"{self.name} returned another model than the ServerApp's first one (see the array {odd[0]!r}). A "
+                "chain averages models, so all of them need the same arrays with the same shapes."
+            )
+        vector = np.empty(self._info.size, np.float32)
+        for tensor, start, stop in self._info.layout:
+            vector[start:stop] = arrays[tensor.name].reshape(-1)
+        return vector
+
+    def _unpack(self, vector: Vector) -> dict[str, npt.NDArray[Any]]:
+        self._info.require_vector(vector)
+        places = {tensor.name: vector[start:stop] for tensor, start, stop in self._info.layout}
+        return {
+            name: places[name].astype(array.dtype).reshape(array.shape) if name in places else array.copy()
+            for name, array in self._plan.arrays.items()
+        }
+
+
+@contextmanager
+def _calling(seed: int) -> Iterator[None]:
+    """Context manager: call the app with seeded random generators, one thread at a time.
+
+    Its output goes to stderr, because stdout is for results.
+    """
+    with own_randomness(seed), redirect_stdout(sys.stderr):
+        yield
+
+
+def _compare(own: Metrics, constant: Metrics, count: int) -> str:
+    """Return why a model is no better than the constant answer on ``count`` examples, or an empty text."""
+    accuracy, baseline = (each.get("accuracy", np.nan) for each in (own, constant))
+    if accuracy == baseline:
+        return f"its accuracy is {accuracy:.4f} with and without its weights"
+    # An overconfident model may have a high loss, and still be ahead by two standard errors.
+    is_ahead = accuracy - baseline > 2 * np.sqrt(max(0, baseline * (1 - baseline)) / count) * (count > 1)
+    if not is_ahead and own["loss"] >= constant["loss"] - _CLEAR_LEAD * abs(constant["loss"]):
+        return f"its loss is {own['loss']:.4g}, and {constant['loss']:.4g} without its weights"
+    return ""
+
+
+def _get_state(states: Sequence[bytes], node: Mapping[str, Any]) -> bytes:
+    partition: int = node["partition-id"]
+    return states[partition] if partition < len(states) else b""
+
+
+def _describe(name: str, array: npt.NDArray[Any]) -> TensorInfo:
+    if array.dtype.kind != "f":
+        contents = np.ascontiguousarray(array.astype(array.dtype.newbyteorder("<"))).tobytes()
+        digest = compute_tensor_digest(array.dtype.name, array.shape, contents)
+        return TensorInfo(name, array.shape, array.dtype.name, "frozen", digest)
+    return TensorInfo(name, array.shape, array.dtype.name, _STATISTICS.get(name.rpartition(".")[2], "train"))
+
+
+def _list_nodes(examples: Examples) -> list[dict[str, Any]]:
+    """Return the ``node_config`` for each partition. **Raises** UsageError if an attack changed the examples."""
+    if not isinstance(examples.features, Mapping) or not np.isin(examples.labels, (_AT_CLIENT, _AT_SERVER)).all():
+        raise UsageError("A Flower app loads its data itself, so attacks that change examples do not work with it.")
+    columns = {name: np.asarray(array).tolist() for name, array in examples.features.items()}
+    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]

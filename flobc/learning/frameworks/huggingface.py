@@ -1,0 +1,216 @@
+"""Build tasks from models of the library transformers. Training changes all weights or only adapters.
+
+Both libraries come with the extra ``huggingface``. They are imported only when a model is built or text is tokenized.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+
+from flobc.errors import UsageError
+from flobc.learning.data.chats import parse_chat
+from flobc.learning.frameworks.chat_templates import encode_chats
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.huggingface_files import (
+    REVISION,
+    import_library,
+    load_checkpoint,
+    load_tokenizer,
+    note_tokenizer,
+    quietly,
+)
+from flobc.learning.frameworks.pytorch.objectives import IGNORED
+from flobc.learning.frameworks.pytorch.reported_metrics import Metrics
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.model_files import ADAPTER_CONFIG
+from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.text.did_you_mean import suggest
+
+logger = logging.getLogger(__name__)
+
+FINE_TUNING = TrainSettings(
+    optimizer="adamw", learning_rate=5e-5, weight_decay=0.01, batch_size=16, clip_norm=1.0, warmup_rounds=2
+)
+"""Usual settings for training all weights of a pretrained model."""
+ADAPTER_TUNING = replace(FINE_TUNING, learning_rate=1e-3, warmup_rounds=0)
+"""Usual settings for an adapter. It starts at 0 and has few weights, so it needs a much higher learning rate."""
+_MODEL_CLASS = "AutoModelFor"
+
+
+def build_hugging_face_task(
+    name: str,
+    model: str | Path | Callable[[], nn.Module],
+    load: Callable[[DataSource], Splits],
+    *,
+    kind: str = "SequenceClassification",
+    adapter: Any = None,
+    settings: TrainSettings | None = None,
+    metrics: Metrics = (),
+    tokenizer: Any = None,
+    **options: Any,
+) -> TorchTask:
+    """Return a task that trains a model of transformers with the loss that the model computes itself.
+
+    ``model`` is an argument for ``from_pretrained``, or a function that builds a model. ``kind`` is the model's
+    purpose: ``SequenceClassification``, ``CausalLM``, ``TokenClassification``, ``ImageClassification`` and so on.
+    ``options`` are passed to ``from_pretrained``, for instance ``num_labels=5`` or ``id2label``. ``metrics`` are shown
+    for the test set, for instance ``["perplexity"]`` for a language model. ``tokenizer`` is as for ``TorchTask``.
+
+    ``adapter`` is a configuration of peft, such as ``LoraConfig``. With an adapter, only the adapter and the layers
+    that the checkpoint lacks are trained and sent. Digests make sure that all parties use the same base model. The
+    default ``settings`` are :data:`ADAPTER_TUNING` with an adapter, and :data:`FINE_TUNING` without.
+    """
+    checkpoint = None if callable(model) else Checkpoint(str(model), kind, options)
+
+    def build() -> nn.Module:
+        built, drawn = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
+        config = getattr(built, "config", None)
+        classifies = not hasattr(built, "generate")  # only a classifier needs to find the padding in a batch
+        if classifies and config is not None and getattr(config, "pad_token_id", 0) is None:
+            end = config.eos_token_id
+            config.pad_token_id = end[0] if isinstance(end, list) else end
+        return built if adapter is None else add_adapter(built, adapter, drawn)
+
+    chosen = settings or (FINE_TUNING if adapter is None else ADAPTER_TUNING)
+    return TorchTask(name, build, load, chosen, loss="model", metrics=metrics, tokenizer=tokenizer)
+
+
+class Checkpoint:
+    """A pretrained model of transformers. ``options`` are those of ``from_pretrained``."""
+
+    def __init__(self, name: str, kind: str, options: Mapping[str, Any]) -> None:
+        self._name = name
+        self._kind = kind
+        # Models of timm ignore the length of id2label, and would keep their old head.
+        self._options = {"num_labels": len(options["id2label"]), **options} if "id2label" in options else options
+        self._is_first = True
+
+    def load_model(self) -> tuple[nn.Module, list[str]]:
+        """Return the model, and the names of the tensors that the checkpoint lacks.
+
+        These tensors have the same random values each time. **Raises** UsageError if the model cannot be loaded.
+        """
+        if Path(self._name, ADAPTER_CONFIG).exists():
+            raise UsageError(f"The folder {self._name} holds an adapter, so it cannot be a base model; name its base.")
+        with own_randomness(0):
+            model, drawn = load_checkpoint(find_model_class(self._kind), self._name, **self._options)
+        if self._is_first:
+            self._is_first = False
+            self._warn(model, drawn)
+            # The hub may get a new commit while this process runs.
+            self._options = {**self._options, "revision": _find_revision(self._name, self._options)}
+        setattr(model.config, REVISION, self._options["revision"])
+        return model, drawn
+
+    def _warn(self, model: Any, drawn: Sequence[str]) -> None:
+        if 2 * len(drawn) > len(model.state_dict()):
+            logger.warning(
+                "%s has no weights for %d of the %d tensors of this model, such as %s, so they start at random.",
+                *(self._name, len(drawn), len(model.state_dict()), drawn[0]),
+            )
+        if model.dtype.itemsize == 2 and "dtype" not in self._options and not torch.cuda.is_available():
+            logger.warning(
+                "%s has weights of 16 bits, with which most CPUs are several times slower; give the task "
+                'dtype="float32", or dtype="auto" to keep them.',
+                self._name,
+            )
+
+
+def _find_revision(name: str, options: Mapping[str, Any]) -> str | None:
+    """Return the commit of a model that was just loaded from the hub, or None for a folder."""
+    if Path(name).is_dir():
+        return None
+    place = {key: options.get(key) for key in ("revision", "cache_dir")}
+    file = import_library("huggingface_hub").try_to_load_from_cache(name, "config.json", **place)
+    return Path(file).parent.name if isinstance(file, str) else place["revision"]  # snapshots/COMMIT/config.json
+
+
+def find_model_class(kind: str) -> Any:
+    """Return a class such as ``AutoModelForCausalLM``. **Raises** UsageError for an unknown ``kind``."""
+    transformers = import_library("transformers")
+    name = _MODEL_CLASS + kind
+    if not hasattr(transformers, name):
+        kinds = [each.removeprefix(_MODEL_CLASS) for each in dir(transformers) if each.startswith(_MODEL_CLASS)]
+        raise UsageError(f"transformers has no {name}{suggest(kind, kinds)} Use one of {', '.join(kinds)}.")
+    return getattr(transformers, name)
+
+
+def add_adapter(base: nn.Module, adapter: Any, drawn: Sequence[str]) -> nn.Module:
+    """Return ``base`` with an adapter of peft, which holds everything that the base's checkpoint cannot give.
+
+    These are the layers with ``drawn`` tensors, and those with running statistics. They are trained in full.
+    """
+    adapter = copy.deepcopy(adapter)
+    own = list_own_layers(base, drawn) if hasattr(adapter, "modules_to_save") else []
+    if own:
+        adapter.modules_to_save = list(dict.fromkeys([*(adapter.modules_to_save or ()), *own]))
+    originals = [parameter for name, parameter in base.named_parameters() if name in drawn]
+    revision = getattr(getattr(base, "config", None), REVISION, None)
+    with quietly():
+        adapted: nn.Module = import_library("peft").get_peft_model(base, adapter, revision=revision)
+    # peft trains a copy of these layers, and keeps the unused original as a frozen tensor. Random values would make its
+    # digest depend on the machine.
+    replaced = {id(each) for name, each in adapted.named_parameters() if ".original_module." in name}
+    with torch.no_grad():
+        for parameter in originals:
+            if id(parameter) in replaced:
+                parameter.zero_()
+    return adapted
+
+
+def list_own_layers(base: nn.Module, drawn: Sequence[str]) -> list[str]:
+    """Return the names of the outermost layers that have running statistics or ``drawn`` tensors."""
+    layers: list[str] = []
+    for name, layer in base.named_modules():
+        if not name or any(name.startswith(f"{outer}.") for outer in layers):
+            continue
+        is_drawn = {key: f"{name}.{key}" in drawn for key, _ in layer.named_parameters()}
+        has_drawn = any(value for key, value in is_drawn.items() if "." not in key)
+        is_new = bool(is_drawn) and all(is_drawn.values()) and not isinstance(layer, nn.ModuleList | nn.ModuleDict)
+        if has_drawn or is_new or getattr(layer, "track_running_stats", False):
+            layers.append(name)
+    return layers
+
+
+def tokenize(
+    tokenizer: Any, texts: Sequence[Any], labels: Sequence[Any] | None = None, max_length: int = 128
+) -> Examples:
+    """Convert texts to tokens. Each text is cut or padded to ``max_length`` tokens; a warning counts the cut ones.
+
+    ``tokenizer`` is a tokenizer of transformers, or an argument for ``AutoTokenizer.from_pretrained``. If no ``labels``
+    are given, the tokens are also the labels, as language models require.
+
+    ``texts`` may also be chats: lists of messages, or the objects of a chat file (`flobc docs chats`). They get the
+    tokenizer's template, only their answers are labels, and they are padded to the longest one.
+
+    **Shapes**: ``input_ids`` and ``attention_mask`` (N, ``max_length``).
+    """
+    if isinstance(tokenizer, str | Path):
+        tokenizer = load_tokenizer(str(tokenizer))
+    note_tokenizer(tokenizer)
+    if labels is None and len(texts) and not isinstance(texts[0], str):
+        chats = [parse_chat(each if isinstance(each, Mapping) else {"messages": each}, "A chat") for each in texts]
+        encoded_chats = encode_chats(tokenizer, chats, max_length)
+        for warning in encoded_chats.warnings:
+            logger.warning("%s", warning)
+        return encoded_chats.examples
+    if tokenizer.pad_token is None:
+        tokenizer.pad_token = tokenizer.eos_token
+    encoded = tokenizer(list(texts), truncation=True, padding="max_length", max_length=max_length)
+    tokens = np.array(encoded["input_ids"])
+    mask = np.array(encoded["attention_mask"])
+    full = [text for text, row in zip(texts, mask, strict=True) if row.all()]
+    longer = tokenizer(full, truncation=True, max_length=max_length + 1)["input_ids"] if full else []
+    if cut := sum(len(each) > max_length for each in longer):
+        logger.warning("%d of %d texts are cut after %d tokens; raise max_length.", cut, len(tokens), max_length)
+    wanted = np.where(mask == 1, tokens, IGNORED) if labels is None else np.asarray(labels)
+    return Examples({"input_ids": tokens, "attention_mask": mask}, wanted)

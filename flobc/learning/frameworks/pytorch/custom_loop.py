@@ -1,0 +1,169 @@
+"""Training loops that people bring, with any optimizer, schedule or loss."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import torch
+from torch import nn
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.batches import Batches, BatchSource
+from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.keras_models import KerasModule
+from flobc.learning.frameworks.pytorch.library_loop import LibraryLoop, Progress, Round
+from flobc.learning.frameworks.pytorch.lightning_modules import LightningLoop, find_lightning
+from flobc.learning.frameworks.pytorch.model_factory import ModelFactory, has_large_base
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.task_api.task import Examples, ModelInfo, Vector
+from flobc.learning.task_api.train_settings import TrainSettings
+from flobc.text.warning_once import warn_once
+
+logger = logging.getLogger(__name__)
+
+TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
+"""A training loop. It changes the weights of the module that it gets."""
+BuildTrainer = Callable[[Any, Any], Any]
+"""A function that gets a module and a dataset, and returns a ``Trainer`` of transformers."""
+
+_REFERENCE_ROUNDS = 3
+"""A warm-up from the rate 0 moves no weight in its first step or epoch, and gradient accumulation may add another."""
+
+
+class CustomLoopMixin:
+    """Chooses the training loop of a task: its ``train_model``, that of a library, or FLoBC's."""
+
+    name: str
+    default_settings: TrainSettings
+    train_model: TrainModel | None
+    build_trainer: BuildTrainer | None
+    fit_options: Mapping[str, Any]
+    _factory: ModelFactory
+    _objective: Objective
+    _library: str | None = None
+    """``lightning`` or ``keras``, if the module is of one of them."""
+
+    def model_info(self) -> ModelInfo:
+        """Return the module's tensors. The first call passes the module to ``_note_library``."""
+        raise NotImplementedError
+
+    def _load_few(self) -> Examples:
+        raise NotImplementedError
+
+    def _open(self, examples: Examples, device: torch.device, dtype: torch.dtype) -> BatchSource:
+        raise NotImplementedError
+
+    @property
+    def has_own_loop(self) -> bool:
+        """Whether the task or its module brings a training loop."""
+        if self.train_model or self.build_trainer:
+            return True
+        self.model_info()
+        return self._library is not None
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
+        return self.has_own_loop
+
+    def _note_library(self, module: nn.Module) -> None:
+        """Remember the module's library. **Raises** UsageError if an argument of the task would have no effect."""
+        self._library = "lightning" if find_lightning(module) else "keras" if isinstance(module, KerasModule) else None
+        given = [name for name in ("train_model", "build_trainer", "fit_options") if getattr(self, name)]
+        if len(given) > 1:
+            raise UsageError(f"{self.name} has {' and '.join(given)}, which belong to different loops; give only one.")
+        if self.fit_options and self._library is None:
+            raise UsageError(
+                f"fit_options are for Lightning and Keras, but {type(module).__name__} is neither a LightningModule "
+                "with a training_step nor a keras.Model; leave them out."
+            )
+        if not (given or self._library) and hasattr(module, "training_step"):
+            logger.warning(
+                "%s trains with the task's loss and settings; to use a training_step, define it "
+                "in a LightningModule, or call it in the task's train_model (`flobc docs other-frameworks lightning`).",
+                type(module).__name__,
+            )
+
+    def _build_library_loop(self) -> LibraryLoop | None:
+        if self.train_model is not None:
+            return None
+        if self.build_trainer is not None:
+            from flobc.learning.frameworks.pytorch.transformers_loop import TransformersLoop  # noqa: PLC0415 - optional
+
+            return TransformersLoop(self.build_trainer, self._open_trial, self.default_settings)
+        if self._library == "keras":
+            from flobc.learning.frameworks.pytorch.keras_loop import KerasLoop  # noqa: PLC0415 - optional
+
+            return KerasLoop(self.fit_options, partial(self._factory.build, 0), self._objective.loss)
+        return LightningLoop(self.fit_options) if self._library == "lightning" else None
+
+    def _open_trial(self) -> Round:
+        few = self._load_few()
+        return Round(few, self._open(few, torch.device("cpu"), torch.float32), self.default_settings, 0, Progress())
+
+
+def train_in_library(loop: LibraryLoop, replica: FlatModule, this: Round, start: Vector | None) -> None:
+    """Train for a round. With a ``start``, (D,), continue until a weight differs from it, as a validator needs."""
+    for _ in range(_REFERENCE_ROUNDS):
+        with lending(replica):
+            loop.train(replica.module, this)
+        if start is None or this.progress.has_ended or replica.has_learnt(start):
+            return
+
+
+@contextmanager
+def lending(replica: FlatModule) -> Iterator[None]:
+    """Context manager: let a loop change the module of ``replica``, and read the result into the replica's vector.
+
+    The loop may draw random numbers, so other trainings that draw wait until it ends. It may also freeze weights.
+
+    **Raises** UsageError if it replaces a parameter, or changes a tensor that is frozen in the chain's model.
+    """
+    named = _name_parameters(replica.module)
+    learnt = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
+    for parameter in learnt:
+        parameter.grad = None  # the loop may begin without ``zero_grad``
+    for dtype in {each.dtype for each in learnt if each.requires_grad and each.dtype.itemsize < 4}:
+        warn_once(
+            f"The task's loop trains weights of {dtype}, in which small steps are rounded away; build the trained "
+            "layers in float32, and use autocast for speed."
+        )
+    try:
+        with replica.drawing():
+            yield
+        has_unfrozen = any(parameter.requires_grad and not before for parameter, before in learnt.items())
+    finally:
+        for parameter, needs_gradient in learnt.items():
+            parameter.requires_grad_(needs_gradient)
+    _compare_parameters(named, _name_parameters(replica.module))
+    # The digests of a large base take as long as a step. The task checks them once, after its first training.
+    if changed := replica.find_changed(only_buffers=has_large_base(replica.module) and not has_unfrozen):
+        raise UsageError(
+            f"Training changes the tensor {changed}, which is frozen in the chain's model; build it with "
+            "requires_grad=True, and let the loop freeze it at first, or let forward change it in every step."
+        )
+    replica.collect_weights()
+
+
+def _name_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
+    """Return the parameters by their names in the state dict, which wrappers for checkpointing or FSDP2 keep."""
+    return {name: each for name, each in module.state_dict(keep_vars=True).items() if isinstance(each, nn.Parameter)}
+
+
+def _compare_parameters(before: dict[str, nn.Parameter], after: dict[str, nn.Parameter]) -> None:
+    """Check that a loop has trained the chain's model. **Raises** UsageError."""
+    # Only the last part of a name counts, because a wrapper such as torch.compile changes the others.
+    present = {(name.rpartition(".")[2], id(each)) for name, each in after.items()}
+    for name, parameter in before.items():
+        if (name.rpartition(".")[2], id(parameter)) not in present:
+            raise UsageError(
+                f"Training replaces the parameter {name}, so an update would not hold the trained model; change "
+                "layers in build_model, and weights in place, as with copy_."
+            )
+    known = set(map(id, before.values()))
+    if added := [name for name, each in after.items() if each.requires_grad and id(each) not in known]:
+        warn_once(f"Training adds the parameter {added[0]}, which is lost after each round; create it in build_model.")

@@ -1,0 +1,67 @@
+"""The device on which torch tasks compute. It is set once per process, when the node starts.
+
+Torch is imported only when a GPU is requested or a device is used. So services whose task does not need torch never
+load it.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from typing import TYPE_CHECKING
+
+from flobc.errors import UsageError
+
+if TYPE_CHECKING:
+    import torch
+
+_chosen = "cpu"
+
+
+def set_device(name: str) -> None:
+    """Choose the device for all torch tasks of this process: ``cpu``, ``cuda``, ``cuda:N``, or ``auto`` for any GPU.
+
+    Results are bit-identical only between devices of one family. For a run that must be repeatable elsewhere, use
+    ``cpu``, the default.
+
+    **Raises** UsageError for a GPU that does not exist.
+    """
+    global _chosen  # noqa: PLW0603 - a setting of the process, like torch's own
+    if name.startswith("cuda"):
+        _find_device(name)
+    _chosen = name
+
+
+def list_device_variables() -> dict[str, str]:
+    """Return the variables with which a child process sees only this process's GPU, if that was chosen by number."""
+    if not (number := _chosen.partition(":")[2]):
+        return {}
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    return {"CUDA_VISIBLE_DEVICES": visible.split(",")[int(number)] if visible else number}
+
+
+def get_device() -> torch.device:
+    """Return the device chosen by :func:`set_device`. A GPU also becomes the one that ``.cuda()`` means here."""
+    import torch  # noqa: PLC0415 - takes seconds and half a gigabyte
+
+    device = _find_device(_chosen)
+    if device.type == "cuda":
+        torch.cuda.set_device(device)  # each thread has its own current GPU
+    return device
+
+
+@functools.cache
+def _find_device(name: str) -> torch.device:
+    import torch  # noqa: PLC0415 - as above
+
+    count = torch.cuda.device_count() if name != "cpu" and torch.cuda.is_available() else 0
+    if not (count or name.startswith("cuda")):
+        return torch.device("cpu")
+    index = int(name.partition(":")[2] or 0)
+    if index >= count:
+        found = f"no GPU after cuda:{count - 1}; name another" if count else "no GPU here; use cpu or auto"
+        raise UsageError(f"The device {name} was requested, but torch finds {found}.")
+    torch.backends.cudnn.deterministic = True
+    torch.backends.cudnn.benchmark = False
+    torch.cuda.init()  # type: ignore[no-untyped-call]  # only then do its generators exist, and get seeds
+    return torch.device("cuda", index)

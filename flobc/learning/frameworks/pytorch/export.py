@@ -1,0 +1,359 @@
+"""Export certified models for other programs, with the tensor names and dtypes of the original module.
+
+**Theory of operation.** A new chain rehearses its export. It moves the weights, writes them, builds or loads the model
+again with another seed, and compares outputs. A task with a file is also built in a new process, because its code may
+compute other values at each import (ADR 68).
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import tempfile
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+import cloudpickle  # type: ignore[import-untyped]
+import torch
+from torch import Tensor, nn
+
+from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.host.process_pool import ProcessPool
+from flobc.learning.frameworks.pytorch.batches import Batch
+from flobc.learning.frameworks.pytorch.device import get_device, set_device
+from flobc.learning.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
+from flobc.learning.frameworks.pytorch.huggingface_files import (
+    build_probe_inputs,
+    find_tokenizer,
+    has_adapter,
+    is_of_transformers,
+    load_tokenizer,
+)
+from flobc.learning.frameworks.pytorch.keras_models import is_of_keras, unwrap_keras, wrap_keras
+from flobc.learning.frameworks.pytorch.model_factory import (
+    ModelBuilder,
+    ModelFactory,
+    compute_digest,
+    read_vector,
+    view_as_floats,
+)
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
+from flobc.learning.frameworks.pytorch.placement import find_device, get_local, place_module
+from flobc.learning.frameworks.tensor_files import compare_tensors
+from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
+from flobc.learning.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
+from flobc.protocol.genesis import ModelSpec, place_tensors
+
+logger = logging.getLogger(__name__)
+
+_LARGE_TENSOR = 1 << 18
+"""Larger tensors wait in files while the second module is built, so that a process never holds two models."""
+
+
+def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
+    """Return a newly built module with the values of the chain's model, ``vector``.
+
+    **Raises** UsageError if a tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
+    """
+    tensors = {name: tensor for name, tensor in module.state_dict(keep_vars=True).items() if isinstance(tensor, Tensor)}
+    for tensor in (each for each in spec.tensors if not each.name.startswith(FILE_PREFIX)):
+        if tensor.name not in tensors:
+            raise UsageError(f"This model lacks the tensor {tensor.name} of the chain's model; use the chain's model.")
+        if tensor.kind == "frozen" and compute_digest(tensors[tensor.name]) != tensor.digest:
+            raise UsageError(
+                f"The frozen tensor {tensor.name} has other values here than on the chain; use the weights with "
+                "which the chain was created."
+            )
+    with torch.no_grad():
+        for tensor, start, stop in place_tensors(spec.tensors):
+            view = view_as_floats(tensors[tensor.name])
+            if view.numel() != stop - start:
+                raise UsageError(
+                    f"The tensor {tensor.name} has the shape {tuple(view.shape)} here and {tensor.shape} on the chain; "
+                    "use the model with which the chain was created."
+                )
+            view.copy_(torch.from_numpy(vector[start:stop]).view(view.shape))
+    return module.eval()
+
+
+class ExportMixin:
+    """The methods of ``ExportableTask`` and ``RehearsingTask``, for a task whose ``_factory`` builds its model."""
+
+    name: str
+    build_model: ModelBuilder
+    load_splits: Callable[[DataSource], Splits]
+    tokenizer: Any
+    _factory: ModelFactory
+    _objective: Objective
+    _is_rehearsed = False
+    _used_tokenizer: Any = None
+
+    def model_info(self) -> ModelInfo:
+        """Return the module's tensors."""
+        raise NotImplementedError
+
+    def _load_few(self) -> Examples:
+        raise NotImplementedError
+
+    def _open_few(self, few: Examples, module: nn.Module) -> Batch:
+        raise NotImplementedError
+
+    def _release_modules(self) -> None:
+        raise NotImplementedError
+
+    def _find_tokenizer(self) -> Any:
+        return find_tokenizer(self.build_model, self.load_splits) if self.tokenizer is None else self.tokenizer
+
+    def _digest_files(self, module: nn.Module) -> tuple[tuple[str, bytes], ...]:
+        if not is_of_transformers(module):
+            return ()
+        tokenizer = self._find_tokenizer()
+        with self._explaining_export():
+            return digest_files(module, tokenizer)
+
+    def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
+        """Return a certified model as a module of ``build_model``, in evaluation mode. It shares no memory."""
+        built = self._factory.build_anew(0, partial(_size_layers, spec=model))
+        module: nn.Module = unwrap_keras(restore_module(built, model, vector))
+        return module
+
+    def _restore_shared(self, vector: Vector, model: ModelSpec) -> nn.Module:
+        return restore_module(self._factory.build(0, partial(_size_layers, spec=model)), model, vector)
+
+    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
+        """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
+        return encode_module(unwrap_keras(self._restore_shared(vector, model)))
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
+
+        **Raises** UsageError if a model of transformers has other outputs after it was loaded from the folder, or if
+        its tokenizer or adapter configuration is not the chain's.
+        """
+        module = self._restore_shared(vector, model)
+        if not is_of_transformers(module):
+            _save_other(unwrap_keras(module), directory)
+            return
+        run = self._choose_run(module)
+        with self._explaining_export():
+            expected = observe(module, run)
+            saved = self._save_model(module, directory)
+            del module
+            self._release_modules()
+            check_folder(saved, run, expected)
+        if (name := find_other_file(directory, model)) is not None:
+            raise UsageError(describe_other_file(name))
+
+    def _save_model(self, module: nn.Module, directory: Path) -> SavedModel:
+        return save_model(module, directory, self._find_tokenizer(), partial(self._factory.build, 0))
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Export a model with moved weights, load it, and compare outputs. Warn of constants that no file holds.
+
+        **Raises** UsageError if the model's library cannot load it, or another process builds another model.
+        """
+        builder = getattr(self.build_model, "func", self.build_model)
+        is_shipped = str(getattr(builder, "__module__", "")).startswith(
+            "flobc.learning.tasks."
+        ) and not list_model_files(model)
+        if self._is_rehearsed or is_shipped:  # FLoBC's tests cover its own models, but not every pretrained one
+            return
+        with ExitStack() as cleanup:
+            self._rehearse(model, build_task, cleanup)
+
+    def _rehearse(self, model: ModelSpec, build_task: Callable[[], Any] | None, cleanup: ExitStack) -> None:
+        info = self.model_info()
+        module = self._factory.build(seed=0)
+        cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
+        run = None
+        try:
+            run = self._choose_run(module)
+            expected = observe(move_weights(module), run)
+        except Exception as error:  # a proposer has no data, and the first training explains a model that fails
+            lacks_data = run is None and isinstance(error, DataError)
+            level = logging.INFO if lacks_data else logging.WARNING
+            logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
+            return
+        vector = read_vector(module, info)
+        with tempfile.TemporaryDirectory() as folder:
+            with self._explaining_export():
+                if is_of_transformers(module):
+                    check = partial(check_folder, self._save_model(module, Path(folder)))
+                    self._warn_if_converted(Path(folder), model, vector)
+                else:
+                    check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
+                del module
+                self._factory.release()
+                check(run, expected)
+            self._check_tokenizer(Path(folder))
+        if build_task:
+            self._factory.release()
+            self._check_in_new_process(build_task, (model, vector, run, expected))
+        self._is_rehearsed = True
+
+    def _warn_if_converted(self, folder: Path, model: ModelSpec, vector: Vector) -> None:
+        try:
+            compare_tensors(folder, model, vector)
+        except DataError as error:
+            logger.warning(
+                "flobc verify will confirm only the vector in an exported folder of %s, because the model's library "
+                "converts tensors when it saves them (%s); give auditors the chain too, or choose another adapter.",
+                *(self.name, error),
+            )
+
+    def _check_tokenizer(self, folder: Path) -> None:
+        """Check that an exported tokenizer is the one that the loader has used. **Raises** UsageError."""
+        used = self._used_tokenizer
+        if used is None or not (folder / "tokenizer_config.json").exists():
+            return
+        exported = load_tokenizer(str(folder))
+        if (exported.get_vocab(), exported.chat_template) != (used.get_vocab(), used.chat_template):
+            raise UsageError(
+                f"The loader of {self.name} uses another tokenizer than its export would have; pass it to the task "
+                "as tokenizer=."
+            )
+
+    def _check_tensors(self, stored: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
+        """Warn if a module with another seed has other outputs after it has loaded the ``stored`` state dict."""
+        module = self._factory.build(CHECK_SEED)
+        state = module.state_dict()
+        difference: str | None = "it has other tensors"
+        with suppress(KeyError, RuntimeError):
+            for name, value in stored.items():
+                tensor = torch.load(value, weights_only=True) if isinstance(value, Path) else value
+                if not torch.equal(get_local(state[name]).cpu(), tensor):  # an expanded tensor cannot be written to
+                    get_local(state[name]).copy_(tensor)
+            difference = expected.describe_difference(observe(module, run))
+        if difference:
+            logger.warning(
+                "An export of %s will be incomplete: if a new module loads it, %s. Keep random constants in the state "
+                "dict with register_buffer, or draw them with a fixed seed.",
+                *(self.name, difference),
+            )
+
+    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...]) -> None:
+        try:
+            with ProcessPool(1) as pool:
+                difference = pool.call(
+                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(build_task), cloudpickle.dumps(job)
+                )
+        except Exception as error:  # the user's own code may raise anything
+            logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
+            return
+        if difference:
+            raise UsageError(
+                f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Seed what "
+                "its code draws at import, and let the model depend on no hash of a text and no order of a set."
+            )
+
+    @contextmanager
+    def _explaining_export(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise DataError(f"Cannot write the model of {self.name} ({error}); free disk space.") from error
+        except Exception as error:  # the model's library may raise anything
+            reason = str(error) if isinstance(error, FlobcError) else f"saving it fails ({describe_origin(error)})"
+            raise UsageError(
+                f"The model of {self.name} cannot be exported: {reason}. Change the model or its adapter, or wrap it "
+                "in a torch module of your own, whose export is a plain file of all tensors."
+            ) from error
+
+    def _choose_run(self, module: nn.Module) -> Run:
+        """Return how to compute outputs: from the task's examples, or else from random ones. **Raises** DataError."""
+        device = find_device(place_module(module))
+        try:
+            batch = self._open_few(self._load_few(), module)
+        except DataError:
+            if not is_of_transformers(module):
+                raise
+            inputs = {name: each.to(device) for name, each in build_probe_inputs(module).items()}
+            return partial(_run, Batch(inputs, torch.empty(0)), False)
+        return partial(_run, batch, self._objective.feeds_labels)
+
+
+def _run(batch: Batch, feeds_labels: bool, module: nn.Module) -> Any:
+    """Return a module's outputs. It gets a copy of the batch, because some modules write to their inputs."""
+    return copy.deepcopy(batch).feed(place_module(module), feeds_labels)
+
+
+def _remember_weights(module: nn.Module) -> list[tuple[weakref.ref[Any], Tensor]]:
+    return [(weakref.ref(each), each.detach().clone()) for each in module.parameters() if each.requires_grad]
+
+
+def _restore_weights(remembered: list[tuple[weakref.ref[Any], Tensor]]) -> None:
+    """Undo the move of weights that still exist, because a builder may put the same layers into each module."""
+    for reference, values in remembered:
+        if (weight := reference()) is not None:
+            weight.detach().copy_(values)
+
+
+def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
+    stored: dict[str, Any] = {name: each for name, each in module.state_dict().items() if isinstance(each, Tensor)}
+    for index, name in enumerate(stored):
+        tensor = get_local(stored[name]).cpu()
+        if tensor.numel() > _LARGE_TENSOR:
+            stored[name] = folder / str(index)
+            torch.save(tensor, stored[name])
+        else:
+            stored[name] = tensor.clone()  # a view would keep a mapped checkpoint in memory
+    return stored
+
+
+def _compare_rebuilt(device: str, build_task: bytes, job: bytes) -> str | None:
+    """In a new process, return how the task's model differs from the expected one."""
+    logging.disable(logging.WARNING)  # the first process has given the same warnings
+    set_device(device)
+    task = cloudpickle.loads(build_task)()
+    with suppress(DataError):
+        task._load_few()  # a builder may use what the loader has found
+    model, vector, run, expected = cloudpickle.loads(job)  # only now, because it may hold classes of the task's code
+    module = task._factory.build(seed=0)
+    try:
+        restore_module(module, model, vector)
+    except UsageError as error:
+        return "t" + str(error).partition(";")[0][1:]
+    return cast(Behaviour, expected).describe_difference(observe(module, run))
+
+
+def _size_layers(module: nn.Module, spec: ModelSpec) -> None:
+    """Give lazy layers the sizes that the chain's model has."""
+    state = {
+        tensor.name: torch.zeros(tensor.shape, dtype=getattr(torch, tensor.dtype))
+        for tensor in spec.tensors
+        if not tensor.dtype.startswith("complex")
+    }
+    module.load_state_dict(state, strict=False)
+
+
+def encode_module(module: nn.Module) -> bytes:
+    """Return the module's state dict as a safetensors file. A tied tensor appears under each of its names."""
+    from safetensors.torch import save  # noqa: PLC0415 - not needed to learn
+
+    state = wrap_keras(module).state_dict()
+    return save(
+        {
+            name: get_local(tensor).to("cpu", copy=True).contiguous()
+            for name, tensor in state.items()
+            if isinstance(tensor, Tensor)
+        }
+    )
+
+
+def _save_other(module: nn.Module, directory: Path) -> None:
+    """Write a module with its own ``save_pretrained``, or as ``model.safetensors``. An adapter needs both.
+
+    A model of Keras also becomes ``model.keras``.
+    """
+    if is_of_keras(module):
+        cast(Any, module).save(directory / "model.keras")
+    save = getattr(module, "save_pretrained", None)
+    if callable(save):
+        save(directory)
+    if not callable(save) or has_adapter(module):
+        (directory / "model.safetensors").write_bytes(encode_module(module))

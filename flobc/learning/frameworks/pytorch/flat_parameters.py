@@ -1,0 +1,233 @@
+"""A thread's copy of a torch module, whose learnable state is one flat tensor."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from flobc.host.process_memory import release_freed_memory
+from flobc.learning.frameworks.pytorch.batches import LARGE_MODEL
+from flobc.learning.frameworks.pytorch.determinism import RandomStream
+from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, find_dtype, view_as_floats
+from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
+from flobc.learning.frameworks.pytorch.placement import find_device, is_distributed, list_sharded, place_module
+from flobc.learning.task_api.task import ModelInfo, TensorInfo, Vector
+
+
+class Converted(NamedTuple):
+    """A tensor that cannot be a view, and its ranges in the flat vector and in the flat gradient."""
+
+    tensor: Tensor
+    view: Tensor
+    gradient: Tensor
+
+
+class FlatModule:
+    """A module whose tensors are views of one flat vector, so that loading and reading the vector takes a single copy.
+
+    ``flat`` is the vector, and ``gradient`` its gradient. ``trained`` and ``gradients`` are the parts of ``flat`` and
+    ``gradient`` that belong to learnt tensors. ``size`` counts the numbers of all tensors, frozen ones included.
+
+    Tensors of another dtype or device, and sharded ones, cannot be views (:class:`Converted`). The vector holds
+    copies. Before each step, the values of weights are rounded to the tensor's dtype and copied into the module.
+    Running statistics are copied before the first step, and back after the last one, because the module changes them.
+    """
+
+    def __init__(self, module: nn.Module, info: ModelInfo, traits: ModelTraits, frozen: dict[str, Tensor]) -> None:
+        """Build a replica. The first replica adds its frozen tensors to ``frozen``.
+
+        Later replicas share these tensors.
+        """
+        self.module = place_module(module)
+        device = find_device(module)
+        self._sharded = list_sharded(module)
+        self._stream: RandomStream | None = None
+        self.recomputes = traits.recomputes
+        self.flat = torch.empty(info.size, dtype=torch.float32, device=device)
+        self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
+        self._host = self.flat.numpy() if device.type == "cpu" else None
+        self._views: list[tuple[Tensor, Tensor, int]] = []
+        self.gradient_views: list[tuple[Tensor, Tensor]] = []
+        self._buffers: list[tuple[nn.Module, str, Tensor, Tensor]] = []
+        self.converted: list[Converted] = []
+        self._shared: list[TensorInfo] = []
+        lasting = [*self._attach(info), *self._share(info, frozen)]
+        self._rounded = [item for item in self.converted if item.tensor.requires_grad]
+        self._state = ModuleState(self.module, lasting)
+        self.dtype = find_dtype(self.module)
+        self._runs = _find_trained_runs(info, traits.moving)
+        self.trained = [self.flat[start:stop] for start, stop in self._runs]
+        self.gradients = [self.gradient[start:stop] for start, stop in self._runs]
+        self.size = info.total_size
+        if self.size >= LARGE_MODEL:
+            gc.collect()  # modules of trial steps are garbage now, and refer to themselves
+
+    def _attach(self, info: ModelInfo) -> Iterator[Tensor]:
+        """Turn the module's float32 tensors and their gradients into views of ``flat`` and ``gradient``.
+
+        Yield every tensor that belongs to the vector.
+        """
+        state = self.module.state_dict(keep_vars=True)
+        with torch.no_grad():
+            for tensor, start, stop in info.layout:
+                attribute = state[tensor.name]
+                view = self.flat[start:stop].view(tensor.shape)
+                view.copy_(view_as_floats(attribute))
+                gradient = self.gradient[start:stop].view(tensor.shape)
+                if not self._can_view(attribute):
+                    self.converted.append(Converted(attribute, view, gradient))
+                else:
+                    # Set ``data`` instead of replacing the tensor, so that tied tensors stay tied.
+                    attribute.data = view
+                    self._views.append((attribute, view, view.data_ptr()))
+                    if attribute.requires_grad:
+                        self.gradient_views.append((attribute, gradient))
+                if not attribute.requires_grad:
+                    owner, _, leaf = tensor.name.rpartition(".")
+                    self._buffers.append((self.module.get_submodule(owner), leaf, attribute, view))
+                yield attribute
+
+    def _can_view(self, tensor: Tensor) -> bool:
+        return tensor.dtype == torch.float32 and tensor.device == self.flat.device and not is_distributed(tensor)
+
+    def _share(self, info: ModelInfo, frozen: dict[str, Tensor]) -> Iterator[Tensor]:
+        """Replace frozen tensors by the first replica's tensors. Yield every replaced tensor.
+
+        Each replica keeps its own integer buffers, because a module may use them as counters.
+        """
+        state = self.module.state_dict(keep_vars=True)
+        for tensor in info.tensors:
+            shared = state[tensor.name] if tensor.kind == "frozen" else None
+            if shared is not None and (shared.is_floating_point() or _is_weight(shared)):
+                if not is_distributed(shared):
+                    shared.data = frozen.setdefault(tensor.name, shared.data)
+                self._shared.append(tensor)
+                yield shared
+
+    def find_changed(self, *, only_buffers: bool = False) -> str | None:
+        """Return the name of a shared tensor that no longer matches its digest in the genesis, or None."""
+        state = self.module.state_dict(keep_vars=True)
+        checked = (each for each in self._shared if not (only_buffers and isinstance(state[each.name], nn.Parameter)))
+        return next((each.name for each in checked if compute_digest(state[each.name]) != each.digest), None)
+
+    def load(self, vector: Vector, seed: int = 0) -> None:
+        """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""
+        if self.size >= LARGE_MODEL:
+            release_freed_memory()  # the gaps that earlier calls left add up to several copies of the model
+        self.restore(vector, seed)
+
+    def restore(self, vector: Vector, seed: int) -> None:
+        """Do the same as :meth:`load`, but keep freed memory, because the next call follows at once."""
+        for part in self._sharded:
+            part.reshard()  # after a pass without gradient, FSDP2 would compute with its gathered copy again
+        self._state.restore(seed)
+        self._keep_views()
+        if self._host is not None:
+            np.copyto(self._host, vector)
+        else:
+            self.flat.copy_(torch.from_numpy(np.array(vector)))
+        self._write(self.converted)
+
+    def round_weights(self) -> None:
+        """Copy the weights that are not views from the vector to the module, rounded to their dtype."""
+        self._write(self._rounded)
+
+    def _write(self, items: list[Converted]) -> None:
+        if items:
+            with torch.no_grad():
+                for item in items:
+                    view_as_floats(item.tensor).copy_(item.view)
+
+    def _keep_views(self) -> None:
+        """If the module replaced a tensor's ``data``, copy it into the vector and make the tensor a view again."""
+        for tensor, view, address in self._views:
+            if tensor.data_ptr() != address:
+                with torch.no_grad():
+                    view.copy_(tensor)
+                tensor.data = view
+
+    def read(self) -> Vector:
+        """Return a copy of the module's vector."""
+        self._keep_views()
+        with torch.no_grad():
+            for owner, leaf, buffer, view in self._buffers:
+                attribute = getattr(owner, leaf)
+                if attribute is not buffer or not self._can_view(attribute):  # reassigned, or not a view
+                    view.copy_(view_as_floats(attribute))
+        if self._host is not None:
+            return self._host.copy()
+        return self.flat.cpu().numpy()
+
+    def has_learnt(self, start: Vector) -> bool:
+        """Return whether a learnt tensor differs from its value in ``start``. **Shapes**: (D,)."""
+        self._keep_views()
+        pairs = zip(self.trained, self._runs, strict=True)
+        return not all(np.array_equal(part.cpu().numpy(), start[slice(*run)]) for part, run in pairs)
+
+    def differentiate(self, loss: Tensor) -> None:
+        """Compute the gradients of ``loss``."""
+        self.gradient.zero_()
+        for item in self.converted:
+            item.tensor.grad = None
+        for parameter, gradient in self.gradient_views:
+            if parameter.grad is not gradient:  # ``zero_grad`` of a loop or of the module removes it
+                parameter.grad = gradient
+        loss.backward()  # type: ignore[no-untyped-call]
+
+    def collect(self) -> None:
+        """Copy values and gradients that are not views into ``flat`` and ``gradient``, for the optimizer.
+
+        Call this without gradient tracking.
+        """
+        self._keep_views()
+        for item in self.converted:
+            if item.tensor.grad is not None:
+                item.gradient.copy_(view_as_floats(item.tensor.grad))
+
+    def collect_weights(self) -> None:
+        """Copy the weights that are not views from the module to the vector, the reverse of :meth:`round_weights`."""
+        with torch.no_grad():
+            for item in self._rounded:
+                trained = view_as_floats(item.tensor).to(self.flat.device)
+                # Keep what rounding has hidden from the module, or the update would contain the rounding error.
+                item.view.sub_(item.view.to(trained.dtype)).add_(trained)
+
+    @contextmanager
+    def seeded(self, seed: int, draws: bool) -> Iterator[None]:
+        """Context manager: all random numbers that the module draws inside ``drawing`` come from ``seed``."""
+        self._stream = RandomStream(seed) if draws else None
+        try:
+            yield
+        finally:
+            self._stream = None
+
+    def drawing(self) -> AbstractContextManager[None]:
+        """Context manager: reserve the process's default generators for this thread, if the module draws from them."""
+        return nullcontext() if self._stream is None else self._stream.drawing()
+
+
+def _is_weight(tensor: Tensor) -> bool:
+    """Return whether a tensor is a parameter, and no counter. Keras keeps its counters as parameters too."""
+    return isinstance(tensor, nn.Parameter) and tensor.numel() > 1
+
+
+def _find_trained_runs(info: ModelInfo, moving: Collection[str]) -> list[tuple[int, int]]:
+    """Return the ranges ``[start, stop)`` of the learnt tensors; adjacent ones are merged.
+
+    The tensors in ``moving`` are left out, because the module itself changes them.
+    """
+    runs: list[tuple[int, int]] = []
+    for tensor, start, stop in info.layout:
+        if tensor.kind != "train" or tensor.name in moving:
+            continue
+        if runs and runs[-1][1] == start:
+            runs[-1] = (runs[-1][0], stop)
+        else:
+            runs.append((start, stop))
+    return runs

@@ -1,0 +1,275 @@
+"""Write a model of transformers or peft as a folder, and check that these libraries load it as the same model.
+
+**Theory of operation.** A language model's adapter is written alone, and names its base. Other folders also hold the
+base, because it has the names of the classes, or exists nowhere else. Loading can give another model, for example if
+the loader draws a tensor at random. So :func:`check_folder` loads the folder and compares outputs. It needs no module,
+so the caller can free the base first. transformers misreads some kinds of adapters; their base moves to a subfolder.
+
+None of these functions needs a task, and none changes the module that it gets.
+"""
+
+from __future__ import annotations
+
+import copy
+import json
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from torch import nn
+
+from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.learning.data.task_uri import ENCODING
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.huggingface_files import (
+    REVISION,
+    has_adapter,
+    import_library,
+    load_checkpoint,
+    load_files,
+    load_image_processor,
+    load_tokenizer,
+    quietly,
+)
+from flobc.learning.frameworks.pytorch.model_factory import copy_sharing_frozen, free_modules, has_large_base
+from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, observe
+from flobc.learning.task_api.model_files import ADAPTER_CONFIG, compute_file_digest
+
+_CHANGING_BASE = ("pissa", "olora", "corda", "lora_ga")
+"""Initialisations of LoRA that subtract the first adapter from the base model."""
+_BASE_FOLDER = "base"
+
+
+@dataclass(frozen=True)
+class SavedModel:
+    """A written folder, and the class, name and configuration of its base. ``options`` give the base's precision."""
+
+    directory: Path
+    kind: Any
+    name: str
+    config: Any
+    options: dict[str, Any]
+    has_adapter: bool
+    base_files: tuple[Path, ...]
+
+
+def digest_files(module: Any, tokenizer: Any = None) -> tuple[tuple[str, bytes], ...]:
+    """Return ``ModelInfo.files``: the digests of the tokenizer's files and of the adapter's configuration.
+
+    ``tokenizer`` may also be a processor. The default is that of the pretrained model. No weights are read.
+    """
+    with tempfile.TemporaryDirectory() as folder, quietly():
+        _save_files(module, tokenizer, Path(folder))
+        files = sorted(path for path in Path(folder).rglob("*") if path.is_file())
+        return tuple((path.relative_to(folder).as_posix(), compute_file_digest(path)) for path in files)
+
+
+def save_model(
+    module: Any, directory: Path, tokenizer: Any = None, build_first: Callable[[], nn.Module] | None = None
+) -> SavedModel:
+    """Write a model of transformers or peft, with the files of :func:`digest_files`.
+
+    ``build_first`` returns the untrained module. Adapters that change their base need it. **Raises** UsageError.
+    """
+    base = _get_base(module)
+    name = _name_base(base)
+    with quietly():
+        if has_adapter(module):
+            _save_adapter(module, build_first, directory)
+        before = set(directory.glob("*"))
+        if not (has_adapter(module) and name and base.can_generate()):
+            plain = _remove_adapter(module, build_first)
+            # transformers would report the encoding as an unknown tensor; the manifest has it.
+            state = {key: value for key, value in plain.state_dict().items() if key != ENCODING}
+            plain.save_pretrained(directory, state_dict=state)
+        base_files = tuple(set(directory.iterdir()) - before)
+        _save_files(module, tokenizer, directory)
+    config = copy.deepcopy(base.config)
+    options = {"dtype": base.dtype}
+    if hasattr(config, "quantization_config"):  # in a configuration, it would say that the checkpoint is quantized
+        options["quantization_config"] = config.quantization_config
+        del config.quantization_config
+    return SavedModel(directory, type(base), name, config, options, has_adapter(module), base_files)
+
+
+def _get_base(module: Any) -> Any:
+    return module.get_base_model() if has_adapter(module) else module
+
+
+def _name_base(base: Any) -> str:
+    """Return the name on the hub, a path that works in any directory, or nothing for a model that code has built."""
+    name = str(base.name_or_path or "")
+    return str(Path(name).absolute()) if name and Path(name).is_dir() else name
+
+
+def _changes_base(module: Any) -> bool:
+    return str(getattr(module.active_peft_config, "init_lora_weights", "")).lower().startswith(_CHANGING_BASE)
+
+
+def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory: Path) -> None:
+    if list(module.peft_config) != ["default"]:
+        raise UsageError(f"it has the adapters {', '.join(module.peft_config)} instead of a single one named default")
+    if not _changes_base(module):
+        module.save_pretrained(directory)
+        return
+    if build_first is None:
+        raise UsageError("its adapter has changed the base model, and its first values are unknown")
+    # peft subtracts the first adapter from the trained one. The result is plain LoRA for the unchanged base.
+    first = build_first()
+    first.active_peft_config.init_lora_weights = True
+    converted = copy_sharing_frozen(module)
+    converted.active_peft_config.base_model_name_or_path = _name_base(_get_base(module)) or None
+    with tempfile.TemporaryDirectory() as folder:
+        first.save_pretrained(folder)
+        converted.save_pretrained(directory, path_initial_model_for_weight_conversion=folder)
+
+
+def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
+    if not has_adapter(module) or module.active_peft_config.is_prompt_learning:
+        return _get_base(module)
+    if build_first is not None and _changes_base(module):
+        return build_first().merge_and_unload(safe_merge=True)  # only this way leaves shared weights as they are
+    return copy_sharing_frozen(module).unload()
+
+
+def _save_files(module: Any, tokenizer: Any, directory: Path) -> None:
+    """Write tokenizer and adapter configuration in a form that does not depend on the process or on earlier calls."""
+    base = _get_base(module)
+    preprocessor = _load_preprocessor(base) if tokenizer is None else copy.deepcopy(tokenizer)
+    if preprocessor is not None:
+        inner = getattr(preprocessor, "tokenizer", preprocessor)
+        if getattr(inner, "pad_token", "") is None:
+            inner.pad_token = inner.eos_token
+        if hasattr(inner, "backend_tokenizer"):  # it would save the arguments of its last call
+            inner.backend_tokenizer.no_padding()
+            inner.backend_tokenizer.no_truncation()
+        preprocessor.save_pretrained(directory)
+    if has_adapter(module) and not _changes_base(module):
+        config = copy.copy(module.active_peft_config)
+        for key, value in vars(module.active_peft_config).items():
+            if isinstance(value, set) or (key in ("target_modules", "modules_to_save") and isinstance(value, list)):
+                setattr(config, key, sorted(set(value)))
+        config.inference_mode = True
+        config.base_model_name_or_path = _name_base(base) or None
+        mapping = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}
+        config.save_pretrained(directory, auto_mapping_dict=None if config.task_type else mapping)
+
+
+def _load_preprocessor(base: Any) -> Any:
+    """Return the tokenizer, image processor or processor of the pretrained model, or None."""
+    if not base.name_or_path:
+        return None
+    options = {"revision": getattr(base.config, REVISION, None)}
+    try:
+        if base.main_input_name == "input_ids":
+            return load_tokenizer(base.name_or_path, **options)
+        if base.main_input_name == "pixel_values":
+            return load_image_processor(base.name_or_path, **options)
+        return load_files(import_library("transformers").AutoProcessor, base.name_or_path, **options)
+    except UsageError:
+        return None  # such a task prepares its inputs with its own code
+
+
+def check_folder(saved: SavedModel, run: Run, expected: Behaviour) -> None:
+    """Find the calls that load the folder with the ``expected`` outputs, and begin the model card with them.
+
+    **Raises** UsageError if there are none. Its text is the reason, as part of a sentence.
+    """
+    directory = saved.directory
+    inner = directory / _BASE_FOLDER
+
+    def find_problem(name: str | Path, *, with_peft: bool = True, **options: Any) -> str | None:
+        return _find_problem(lambda: _load(saved, str(name), options, with_peft=with_peft), run, expected)
+
+    usage = _show_loading(saved, "folder", {}, with_peft=False)
+    if saved.has_adapter and saved.name:
+        options = {**saved.options, "revision": getattr(saved.config, REVISION, None)}
+        if saved.base_files or find_problem(saved.name, **options):
+            if problem := find_problem(saved.name, config=saved.config, ignore_mismatched_sizes=True, **options):
+                raise UsageError(f"if peft loads the adapter on its base {saved.name}, {problem}")
+            options |= {"config": f"folder/{_BASE_FOLDER}", "ignore_mismatched_sizes": True}
+            if not saved.base_files:  # the task has changed the configuration
+                saved.config.save_pretrained(inner)
+        if not saved.base_files:
+            usage = _show_loading(saved, saved.name, options, with_peft=True)
+    if saved.base_files and (problem := find_problem(directory, with_peft=False)):
+        if saved.has_adapter:
+            inner.mkdir()
+            for file in saved.base_files:
+                file.rename(inner / file.name)
+            problem = find_problem(inner)
+            usage = _show_loading(saved, f"folder/{_BASE_FOLDER}", {}, with_peft=True)
+        if problem:
+            raise UsageError(f"if its library loads the folder, {problem}")
+    _write_card(saved, usage)
+
+
+def _load(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> tuple[Any, list[str]]:
+    """Return a model, and the names of the tensors that no file has."""
+    model, drawn = load_checkpoint(saved.kind, name, **copy.deepcopy(options))
+    if not with_peft:
+        return model, drawn
+    words = getattr(saved.config, "vocab_size", None)
+    if getattr(model.config, "vocab_size", None) != words:  # peft has saved the new embeddings
+        model.resize_token_embeddings(words, mean_resizing=False)
+    peft = import_library("peft")
+    is_trainable = peft.PeftConfig.from_pretrained(saved.directory).peft_type == "ADALORA"  # or it takes no labels
+    adapted = peft.PeftModel.from_pretrained(model, str(saved.directory), is_trainable=is_trainable)
+    replaced = getattr(adapted.active_peft_config, "modules_to_save", None) or ()
+    return adapted, [tensor for tensor in drawn if not any(f"{each}." in tensor for each in replaced)]
+
+
+def _find_problem(load: Callable[[], tuple[Any, list[str]]], run: Run, expected: Behaviour) -> str | None:
+    try:
+        with quietly(), own_randomness(CHECK_SEED):
+            loaded, drawn = load()
+            difference = expected.describe_difference(observe(loaded, run))
+    except Exception as error:  # the library, or the user's own model, may raise anything
+        return f"it fails ({error if isinstance(error, FlobcError) else describe_origin(error)})"
+    is_large = has_large_base(loaded)
+    del loaded
+    if is_large:
+        free_modules()
+    return f"{difference} (the loader draws {', '.join(drawn[:4])} at random)" if difference and drawn else difference
+
+
+def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> str:
+    arguments = [json.dumps(name)]
+    for key, value in options.items():
+        if hasattr(value, "to_diff_dict"):
+            fields = (f"{field}={each!r}" for field, each in value.to_diff_dict().items() if not field.startswith("_"))
+            arguments.append(f"{key}={type(value).__name__}({', '.join(fields)})")
+        elif value is True:
+            arguments.append(f"{key}=True")
+        elif value is not None:
+            arguments.append(f"{key}={json.dumps(str(value).removeprefix('torch.'))}")
+    lines = [f"model = {saved.kind.__name__}.from_pretrained({', '.join(arguments)})"]
+    if with_peft and not saved.base_files and hasattr(saved.config, "vocab_size"):
+        lines.append(f"model.resize_token_embeddings({saved.config.vocab_size})")
+    return "\n".join(lines + ['model = PeftModel.from_pretrained(model, "folder")'] * with_peft)
+
+
+def _write_card(saved: SavedModel, usage: str) -> None:
+    """Write the metadata of the model card, and its section about the base model."""
+    name = saved.name
+    revision = getattr(saved.config, REVISION, None)
+    is_on_hub = revision is not None
+    library = "peft" if "PeftModel" in usage else "transformers"
+    metadata = ["---", f"library_name: {library}", *[f"base_model: {name}"] * is_on_hub, "tags: [flobc]", "---"]
+    origin = f"`{name}`{f' at revision `{revision}`' if is_on_hub else ''}" if name else "built by the task's code"
+    is_local = Path(name).is_absolute()
+    if is_local:  # the card is published, and the path is the site's own
+        origin = f"the local folder `{Path(name).name}`"
+    trained = "An adapter of peft was trained." if saved.has_adapter else "There is no adapter."
+    text = (
+        f"## Base model\n\nThe base model is {origin}. {trained} The export loaded this folder as follows, and got the "
+        f"outputs of the chain's model. Other ways may give other outputs.\n\n```python\n{usage}\n```"
+    )
+    if is_local and saved.has_adapter:
+        text += (
+            f"\n\n`{ADAPTER_CONFIG}` has the base's absolute path. Where peft needs the base on another machine, copy "
+            "this folder, and set `base_model_name_or_path` in the copy."
+        )
+    (saved.directory / "README.md").write_text("\n".join(metadata) + f"\n\n{text}\n", encoding="utf-8")

@@ -1,0 +1,164 @@
+"""Read the models, tokenizers and processors of the library transformers."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import warnings
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from flobc.errors import DataError, UsageError
+from flobc.extras import explaining_missing_extras, require_extras
+from flobc.learning.user_code.references import find_references
+
+REVISION = "base_model_revision"
+"""The field of a model's configuration in which FLoBC records the commit of the pretrained model."""
+_used: ContextVar[list[Any]] = ContextVar("tokenizers")
+
+
+@explaining_missing_extras()
+def import_library(name: str) -> Any:
+    """Import a library of Hugging Face, which takes seconds. **Raises** MissingExtraError."""
+    return importlib.import_module(name)
+
+
+@contextmanager
+def quietly() -> Iterator[None]:
+    """Context manager: hide the progress bars, load reports and warnings of transformers and peft."""
+    library = import_library("transformers").logging
+    hub = import_library("huggingface_hub").logging
+    levels = (library.get_verbosity(), hub.get_verbosity())
+    has_bars = library.is_progress_bar_enabled()
+    library.set_verbosity_error()
+    hub.set_verbosity_error()
+    library.disable_progress_bar()
+    try:
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", module="peft")
+            yield
+    finally:
+        library.set_verbosity(levels[0])
+        hub.set_verbosity(levels[1])
+        if has_bars:
+            library.enable_progress_bar()
+
+
+def load_files(loader: Any, name: str, **options: Any) -> Any:
+    """Return ``loader.from_pretrained(name, **options)``. **Raises** UsageError with the library's reason."""
+    try:
+        with quietly():
+            return loader.from_pretrained(name, **options)
+    except Exception as error:  # the class of a proxy's error depends on the version of the hub's client
+        if refusal := _find_proxy_error(error):
+            raise UsageError(f"Cannot download the pretrained model {name} through the proxy: {refusal}.") from error
+        if not isinstance(error, OSError | ValueError | ImportError):
+            raise
+        reason = str(error).strip().partition("\n")[0].partition(". ")[0].rstrip(".")
+        advice = "check its name, and that it fits the data."
+        if isinstance(error, ImportError):
+            require_extras("huggingface")
+            advice = "install the package that it needs."
+        raise UsageError(f"Cannot load the pretrained model {name} ({reason}); {advice}") from error
+
+
+def _find_proxy_error(error: BaseException | None) -> BaseException | None:
+    """Return the cause that quotes a proxy's answer, if any. transformers blames the model's name instead."""
+    while error is not None and type(error).__name__ != "ProxyError":
+        error = error.__context__
+    return error
+
+
+def load_checkpoint(loader: Any, name: str, **options: Any) -> tuple[Any, list[str]]:
+    """Return a model, and the names of the tensors that were drawn at random because the checkpoint lacks them."""
+    model, report = load_files(loader, name, output_loading_info=True, **options)
+    mismatched = [item if isinstance(item, str) else item[0] for item in report["mismatched_keys"]]
+    return model, sorted({*report["missing_keys"], *mismatched})
+
+
+def load_tokenizer(name: str, **options: Any) -> Any:
+    """Return a model's tokenizer, which can pad. **Raises** UsageError if the model has none."""
+    tokenizer = load_files(import_library("transformers").AutoTokenizer, name, **options)
+    if len(tokenizer) <= len(tokenizer.all_special_ids):  # without files, transformers builds an empty tokenizer
+        raise UsageError(f"The pretrained model {name} has no tokenizer; choose a model for texts.")
+    if tokenizer.pad_token is None:
+        tokenizer.pad_token = tokenizer.eos_token
+    return tokenizer
+
+
+def load_image_processor(name: str, **options: Any) -> Any:
+    """Return the object that scales and normalises images for a model. **Raises** UsageError if there is none."""
+    return load_files(import_library("transformers").AutoImageProcessor, name, **options)
+
+
+def has_adapter(module: nn.Module) -> bool:
+    """Return whether a module is a model of peft."""
+    return "peft" in sys.modules and isinstance(module, sys.modules["peft"].PeftModel)
+
+
+def is_of_transformers(module: Any) -> bool:
+    """Return whether a module is a model of transformers, with or without an adapter."""
+    base = module.get_base_model() if has_adapter(module) else module
+    return "transformers" in sys.modules and isinstance(base, sys.modules["transformers"].PreTrainedModel)
+
+
+def build_probe_inputs(model: Any) -> Mapping[str, Tensor]:
+    """Return inputs for a model of transformers, for parties without data. **Raises** DataError for other inputs."""
+    generator = torch.Generator().manual_seed(0)
+    config = model.config
+    if model.main_input_name == "pixel_values":
+        size = getattr(config, "image_size", 224)
+        sides = (size, size) if isinstance(size, int) else size
+        return {"pixel_values": torch.randn(2, getattr(config, "num_channels", 3), *sides, generator=generator)}
+    if model.main_input_name == "input_ids":
+        tokens = torch.randint(config.get_text_config().vocab_size, (1, 4), generator=generator)
+        if not config.is_encoder_decoder:
+            return {"input_ids": tokens}
+        tokens[:, -1] = config.eos_token_id  # classifiers of this kind read the end of the text
+        return {"input_ids": tokens, "decoder_input_ids": tokens}
+    raise DataError(
+        "The export must be checked with a few examples, but the task finds none here. Export a .safetensors file "
+        "instead, which holds all tensors."
+    )
+
+
+def find_tokenizer(*functions: Any) -> Any:
+    """Return the tokenizer or processor that a task's functions refer to, or None if they refer to none.
+
+    **Raises** UsageError if they use several, or change one that they keep to themselves.
+    """
+    library = import_library("transformers")
+    references = find_references(*functions)
+    # By module first, because importing the classes of processors takes a second.
+    values = [value for _, value in references.values if type(value).__module__.startswith("transformers.")]
+    found = [each for each in values if isinstance(each, library.PreTrainedTokenizerBase)]
+    found = [
+        each for each in values if "Processor" in type(each).__name__ and hasattr(each, "save_pretrained")
+    ] or found
+    is_changed = references.names & {"add_tokens", "add_special_tokens", "chat_template", "train_new_from_iterator"}
+    if len(found) > 1 or (is_changed and not found):
+        raise UsageError(
+            "The task changes a tokenizer inside a function, or uses several, so an export might get the wrong one; "
+            "pass the model's tokenizer to the task as tokenizer=."
+        )
+    return found[0] if found else None
+
+
+@contextmanager
+def recording_tokenizers() -> Iterator[list[Any]]:
+    """Context manager: yield a list that gets each tokenizer of :func:`note_tokenizer`."""
+    token = _used.set([])
+    try:
+        yield _used.get()
+    finally:
+        _used.reset(token)
+
+
+def note_tokenizer(tokenizer: Any) -> None:
+    """Record that a task's loader uses this tokenizer."""
+    _used.get([]).append(tokenizer)

@@ -1,0 +1,240 @@
+"""Recognise the losses of torch, MONAI and Keras, whose definitions say what a model's outputs and labels mean."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from torch import Tensor, nn
+from torch.nn import functional
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.nested_labels import (
+    Labels,
+    NestedLabels,
+    join_batches,
+    list_tensors,
+    require_tensor,
+    unwrap_labels,
+)
+from flobc.learning.frameworks.pytorch.objectives import (
+    IGNORED,
+    OBJECTIVES,
+    Answers,
+    Measure,
+    Objective,
+    count_answers,
+    find_scores,
+    fit_numbers,
+    has_same_layout,
+    predicts_next_token,
+)
+
+_ROUNDING = 1e-4
+"""A long sum of float32 numbers is exact to about this share."""
+_TORCH: tuple[tuple[type[nn.Module], Measure, Answers], ...] = (
+    (nn.CrossEntropyLoss, functional.cross_entropy, "classes"),
+    (nn.NLLLoss, functional.nll_loss, "classes"),
+    (nn.BCEWithLogitsLoss, functional.binary_cross_entropy_with_logits, "flags"),
+    (nn.MultiLabelSoftMarginLoss, functional.multilabel_soft_margin_loss, "flags"),
+    (nn.BCELoss, functional.binary_cross_entropy, "flag_probabilities"),
+    (nn.MSELoss, functional.mse_loss, "numbers"),
+    (nn.L1Loss, functional.l1_loss, "numbers"),
+    (nn.SmoothL1Loss, functional.smooth_l1_loss, "numbers"),
+    (nn.HuberLoss, functional.huber_loss, "numbers"),
+)
+_OVERLAPS = ("DiceLoss", "GeneralizedDiceLoss", "TverskyLoss")
+"""Without an activation, these losses of MONAI take probabilities."""
+_LABELS_AT: dict[object, int | None] = {
+    **dict.fromkeys([nn.GaussianNLLLoss, functional.gaussian_nll_loss], 1),
+    **dict.fromkeys([nn.MarginRankingLoss, functional.margin_ranking_loss], 2),
+    **dict.fromkeys([nn.CosineEmbeddingLoss, functional.cosine_embedding_loss], 2),
+    **dict.fromkeys([nn.TripletMarginLoss, functional.triplet_margin_loss]),
+    **dict.fromkeys([nn.TripletMarginWithDistanceLoss, functional.triplet_margin_with_distance_loss]),
+}
+"""Where torch's losses of three arguments take the labels, if at all. The model returns the others as a tuple."""
+
+
+@dataclass(frozen=True, eq=False)
+class GivenLoss:
+    """A loss object or function, and what its library says about it.
+
+    ``answers`` is None if the loss is not known. ``function`` is the equivalent in ``torch.nn.functional``, if any.
+    ``is_sum`` is set if an unknown loss was seen to add up its examples.
+    """
+
+    given: Measure
+    answers: Answers | None = None
+    function: Measure | None = None
+    is_sum: bool = False
+
+    @property
+    def options(self) -> Mapping[str, Any]:
+        """The loss's ``weight``, ``ignore_index``, ``reduction`` and ``log_input``, as far as it has them."""
+        if isinstance(self.given, partial):
+            return self.given.keywords
+        names = ("weight", "ignore_index", "reduction", "log_input")
+        return {name: getattr(self.given, name) for name in names if hasattr(self.given, name)}
+
+    @property
+    def definition(self) -> object:
+        """The loss's function or class."""
+        plain = self.given.func if isinstance(self.given, partial) else self.given
+        return plain if inspect.isroutine(plain) else type(plain)
+
+    def _list_arguments(self, outputs: Any, labels: Labels) -> list[Any]:
+        if _is_of_keras(self.given):
+            return [unwrap_labels(labels), outputs]
+        if self.function is not None and self.answers == "classes":
+            return [find_scores(outputs), require_tensor(labels)]
+        if self.function is not None:
+            labels = require_tensor(labels)
+            outputs = fit_numbers(outputs, labels)  # torch would compare (N, 1) with (N,) as N x N pairs
+            return [outputs, labels if labels.is_floating_point() else labels.to(outputs.dtype)]
+        if self.definition not in _LABELS_AT or not isinstance(outputs, tuple | list):
+            return [outputs, unwrap_labels(labels)]
+        place = _LABELS_AT[self.definition]
+        if place is None:
+            return list(outputs)
+        labels = require_tensor(labels)
+        fitted = labels.reshape_as(outputs[0]) if has_same_layout(outputs[0], labels) else labels
+        return [*outputs[:place], fitted, *outputs[place:]]
+
+    def __call__(self, outputs: Any, labels: Labels) -> Tensor:
+        """Return the loss of a batch as one number. **Raises** UsageError if the loss returns no tensor."""
+        if isinstance(self.given, nn.Module):  # class weights are buffers
+            tensors = list_tensors(unwrap_labels(labels))
+            if not tensors[0].is_cpu:
+                self.given.to(tensors[0].device)
+        loss: object = self.given(*self._list_arguments(outputs, labels))
+        if not isinstance(loss, Tensor):
+            raise UsageError(f"The loss should return a tensor, not a {type(loss).__name__}; compute it with torch.")
+        return loss.mean() if loss.dim() else loss
+
+
+def build_objective(loss: str | Measure | Objective) -> Objective:
+    """Return the objective for the argument ``loss`` of a task. **Raises** UsageError if it is no usable loss."""
+    if isinstance(loss, str) and loss in OBJECTIVES:
+        return OBJECTIVES[loss]
+    given = loss.loss if isinstance(loss, Objective) else loss
+    if isinstance(given, type):
+        raise UsageError(f"The loss is the class {given.__name__}; give an object of it: {given.__name__}().")
+    if not callable(given):
+        raise UsageError(
+            f"The loss must be one of {', '.join(sorted(OBJECTIVES))}, a loss object, a function or an Objective, "
+            f"not {given!r}."
+        )
+    if isinstance(given, nn.Module) and any(each.requires_grad for each in given.parameters()):
+        raise UsageError(
+            f"The loss {type(given).__name__} has parameters, but only the model's are trained; move them into the "
+            "model, or freeze them with requires_grad_(False)."
+        )
+    objective = loss if isinstance(loss, Objective) else Objective(given)
+    known = _recognise(given)
+    if known.definition in (nn.PoissonNLLLoss, functional.poisson_nll_loss) and objective.select is None:
+        select = _select_rates if known.options.get("log_input", True) else None
+        objective = replace(objective, answers="numbers", select=select)
+    return replace(objective, loss=known, answers=objective.answers or (None if objective.select else known.answers))
+
+
+def _select_rates(outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
+    return find_scores(outputs).exp(), labels
+
+
+def is_overlap(objective: Objective) -> bool:
+    """Return whether the loss is or contains one of MONAI's that measure the overlap of masks."""
+    given = get_given(objective)
+    parts = given.given.modules() if given.answers and isinstance(given.given, nn.Module) else ()
+    return any(type(part).__name__ in _OVERLAPS for part in parts)
+
+
+def _recognise(given: Measure) -> GivenLoss:
+    plain = given.func if isinstance(given, partial) else given
+    for kind, function, answers in _TORCH:
+        if type(plain) is kind or plain is function:  # a subclass may read its arguments in another way
+            return GivenLoss(given, answers, function)
+    if isinstance(given, nn.Module) and type(given).__module__.startswith("monai.losses"):
+        return GivenLoss(given, _read_monai_options(given))
+    return GivenLoss(given, _read_keras_options(given) if _is_of_keras(given) else None)
+
+
+def _is_of_keras(loss: object) -> bool:
+    """Return whether this is a loss of Keras, which takes the labels first."""
+    is_function = str(getattr(loss, "__module__", "")).startswith("keras.")
+    return is_function or isinstance(loss, getattr(sys.modules.get("keras"), "Loss", ()))
+
+
+def _read_keras_options(loss: Any) -> Answers | None:
+    name = type(loss).__name__
+    if name in ("SparseCategoricalCrossentropy", "CategoricalCrossentropy"):
+        return "classes" if loss.get_config()["from_logits"] else "class_probabilities"
+    if name == "BinaryCrossentropy":
+        return "flags" if loss.get_config()["from_logits"] else "flag_probabilities"
+    return "numbers" if name in ("MeanSquaredError", "MeanAbsoluteError", "Huber", "LogCosh") else None
+
+
+def _read_monai_options(loss: nn.Module) -> Answers | None:
+    def is_set(option: str) -> bool:
+        return any(getattr(part, option, False) for part in loss.modules())  # DiceCELoss holds a DiceLoss
+
+    if is_set("softmax") or is_set("use_softmax"):
+        return "classes"
+    if is_set("sigmoid") or type(loss).__name__ == "FocalLoss":
+        return None if is_set("to_onehot_y") else "flags"
+    if type(loss).__name__ in _OVERLAPS and not is_set("other_act"):
+        return "class_probabilities" if is_set("to_onehot_y") else "flag_probabilities"
+    return None
+
+
+def get_given(objective: Objective) -> GivenLoss:
+    """Return the objective's loss with what its library says about it."""
+    return objective.loss if isinstance(objective.loss, GivenLoss) else GivenLoss(objective.loss)
+
+
+def get_ignored(objective: Objective) -> int:
+    """Return the label that marks an unknown class."""
+    ignored = get_given(objective).options.get("ignore_index")
+    return ignored if isinstance(ignored, int) else IGNORED
+
+
+def note_reduction(objective: Objective, outputs: Any, labels: Labels) -> Objective:
+    """Return the objective, marked as a sum if its unknown loss doubles when each example occurs twice."""
+    given = objective.loss
+    if isinstance(given, GivenLoss) and given.answers is None:
+        # A loss may refuse a made-up batch, and outputs may be objects that cannot be joined.
+        with suppress(RuntimeError, ValueError, TypeError, LookupError, AttributeError, AssertionError):
+            once = given(outputs, labels)
+            twice = given(*join_batches([(outputs, labels)] * 2))
+            if abs(twice / once - 2) < _ROUNDING:
+                return replace(objective, loss=replace(given, is_sum=True))
+    return objective
+
+
+def weigh_batch(objective: Objective, outputs: Any, labels: Labels) -> tuple[float, float]:
+    """Return the factor that turns a batch's loss into a sum, and the batch's part of the divisor of all such sums.
+
+    With these, the mean loss of a data set does not depend on how it is divided into batches.
+    """
+    given = get_given(objective)
+    options = given.options
+    if given.is_sum:
+        return 1, len(labels)
+    if options.get("reduction") in ("sum", "none"):
+        return 1 if options["reduction"] == "sum" else len(labels), len(labels)
+    count: float
+    if isinstance(labels, NestedLabels):
+        count = len(labels)
+    elif objective.feeds_labels and predicts_next_token(outputs, labels):
+        count = count_answers(labels[:, 1:])
+    elif labels.is_floating_point() or objective.answers == "numbers":
+        count = len(labels)
+    elif given.answers == "classes" and given.function is not None and options.get("weight") is not None:
+        count = float(options["weight"].to(labels.device)[labels[labels != get_ignored(objective)]].sum())
+    else:
+        count = count_answers(labels, get_ignored(objective))
+    return count, count

@@ -1,0 +1,403 @@
+"""Build a task's modules, describe their tensors, and restore a module to its original state.
+
+A module can hold more than its weights: counters in integer buffers, caches outside the state dict, attributes assigned
+in ``forward``, random generators. None of this is part of the chain's model. If it survived a call, the next result
+would depend on what the same thread computed before.
+
+:class:`ModuleState` therefore records once everything that a module refers to. :meth:`ModuleState.restore` writes the
+recorded contents back into the same objects, so that all references stay valid.
+"""
+
+from __future__ import annotations
+
+import argparse
+import copy
+import gc
+import itertools
+import re
+import sys
+import types
+import weakref
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from operator import is_
+from typing import Any, cast
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.nn.parameter import is_lazy
+
+from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.host.process_memory import release_freed_memory
+from flobc.learning.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness
+from flobc.learning.frameworks.pytorch.device import get_device
+from flobc.learning.frameworks.pytorch.keras_models import KerasModule, is_of_keras, using_keras_device, wrap_keras
+from flobc.learning.frameworks.pytorch.placement import get_local, list_sharded, place_module, validate_single_rank
+from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
+from flobc.learning.privacy.default_generators import derive_child_seed, list_torch_generators, seed_generator
+from flobc.learning.task_api.dataset_seeds import describe_state
+from flobc.learning.task_api.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
+from flobc.learning.user_code.references import list_enclosed
+
+ModelBuilder = Callable[[], nn.Module]
+DryRun = Callable[[nn.Module], object]
+"""A function that calls a module once with examples, so that lazy layers get their sizes."""
+_POSITIONS = re.compile(r"position_emb|embed_positions|pos_emb|\bwpe\b|token_type|relative_attention")
+"""Embeddings with these names have a row for each place in a text or image, not for each word."""
+_LARGE_BASE = 1 << 22
+"""With fewer frozen numbers, a copy takes at most 16 MiB, which hardly shows beside torch."""
+
+
+class ModelFactory:
+    """Builds modules whose initial values depend only on the seed, and which share no trained tensors.
+
+    A model with a large frozen base is built once for the seed 0. Its copies share the frozen parameters.
+
+    Some builders return the same module each time. From the second call on, ``build`` then returns copies of it.
+    Callers must therefore not change the module that the first call returned.
+    """
+
+    def __init__(self, name: str, builder: ModelBuilder, dry_run: DryRun) -> None:
+        self._name = name
+        self._builder = builder
+        self._dry_run = dry_run
+        self._first: weakref.ref[nn.Module] | None = None
+        self._pattern: nn.Module | None = None
+        self._base: nn.Module | None = None
+        self._may_share: bool | None = None
+        self._is_large = False
+
+    def build(self, seed: int, dry_run: DryRun | None = None) -> nn.Module:
+        """Return a module like :meth:`build_anew`, whose frozen parameters the caller must not write to."""
+        base = self._base
+        if seed or base is None:
+            base = self.build_anew(seed, dry_run, shares=bool(self._may_share))
+            if self._may_share is None:
+                self._may_share = self._is_large and _can_copy(base)
+            if seed or not self._may_share:
+                return base
+            self._base = place_module(base)
+        copied: nn.Module = copy_sharing_frozen(base)
+        return copied
+
+    def release(self) -> None:
+        """Free the frozen base, unless modules still use it. The next module is built anew."""
+        self._base = None
+        if self._is_large:
+            free_modules()
+        self._is_large = False  # nothing is left to free until the next module is built
+
+    def stop_sharing(self, written: Collection[str]) -> None:
+        """Build each module anew from now on, if a shared parameter is among the tensors that training has written."""
+        if self._base is not None and any(name in written for name, _ in self._base.named_parameters()):
+            self._may_share = False
+            self._base = None
+
+    def build_anew(self, seed: int, dry_run: DryRun | None = None, *, shares: bool = False) -> nn.Module:
+        """Build a module. ``dry_run`` replaces the default way to size lazy layers.
+
+        ``shares``: whether the copy of a builder's only module may share its frozen parameters.
+
+        **Raises** UsageError if the builder fails or does not return a module.
+        """
+        self.release()
+        with using_keras_device(get_device()):
+            seeded = len(list_torch_generators())
+            module = self._build(seed, dry_run, shares=shares)
+            if len(list_torch_generators()) > seeded:  # the builder has started CUDA, whose generators had no seed
+                del module
+                module = self._build(seed, dry_run, shares=shares)
+            validate_single_rank(module)
+            module = wrap_keras(module)
+        self._is_large = has_large_base(module)
+        for layer in module.modules():
+            # On some CPUs, bitsandbytes would repack its frozen weights in the first evaluation, for inference only.
+            if hasattr(layer, "support_avx512bf16_for_cpu"):
+                cast(Any, layer).support_avx512bf16_for_cpu = False
+        return module
+
+    def _build(self, seed: int, dry_run: DryRun | None, *, shares: bool) -> nn.Module:
+        # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
+        with own_randomness(seed), one_thread():
+            if self._pattern is not None:
+                return self._copy(self._pattern, shares=shares)
+            try:
+                module: object = self._builder()
+            except FlobcError:
+                raise
+            except Exception as error:  # the user's own code may raise anything
+                raise UsageError(f"Building the model of {self._name} failed ({describe_origin(error)}).") from error
+            if not isinstance(module, nn.Module):
+                advice = "; set KERAS_BACKEND=torch before Keras is imported" if is_of_keras(module) else ""
+                raise UsageError(
+                    f"The function that builds the model of {self._name} should return a torch module, not "
+                    f"{type(module).__name__}{advice}."
+                )
+            if any(is_lazy(tensor) for tensor in itertools.chain(module.parameters(), module.buffers())):
+                (dry_run or self._dry_run)(module)
+            if self._first is None:
+                self._first = weakref.ref(module)
+            elif self._first() is module:
+                self._pattern = module  # the builder returns the same module each time
+                return self._copy(module, shares=shares)
+        return module
+
+    def _copy(self, module: nn.Module, *, shares: bool) -> nn.Module:
+        try:
+            return cast(nn.Module, copy_sharing_frozen(module)) if shares else copy.deepcopy(module)
+        except Exception as error:  # as above
+            raise UsageError(
+                f"The model of {self._name} cannot be copied ({describe_origin(error)}). The function that builds it "
+                "returns the same module each time; let it build a new one in each call."
+            ) from error
+
+
+def has_large_base(module: nn.Module) -> bool:
+    """Return whether a module has so many frozen parameters that a second copy of them matters."""
+    return sum(each.numel() for each in module.parameters() if not each.requires_grad) >= _LARGE_BASE
+
+
+def free_modules() -> None:
+    """Return the memory of unused modules to the system. Many refer to themselves, and would stay until much later."""
+    gc.collect()
+    release_freed_memory()
+
+
+def copy_sharing_frozen(module: Any) -> Any:
+    """Return a copy of a module whose frozen parameters are new objects with the same memory."""
+    return copy.deepcopy(module, {id(each): copy.copy(each) for each in module.parameters() if not each.requires_grad})
+
+
+def _can_copy(module: nn.Module) -> bool:
+    """Return whether copies are cheap and independent. Keras keeps its weights in objects of its own."""
+    if 2 * sum(each.numel() for each in module.parameters() if each.requires_grad) >= sum(
+        each.numel() for each in module.parameters()
+    ):
+        return False  # the original's trained weights would cost more than sharing saves
+    if (
+        isinstance(module, KerasModule)
+        or list_sharded(module)
+        or ModuleState(module, module.parameters()).has_bound_closure()
+    ):
+        return False
+    try:
+        copy_sharing_frozen(module)
+    except Exception:  # the user's own objects may raise anything; the builder is then called for each module
+        return False
+    return True
+
+
+def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInfo:
+    """List the tensors of ``module`` in the order of its state dict; a tied tensor is listed once.
+
+    Buffers that change during training are part of the model: running statistics, and all buffers named in ``moving``.
+    Parameters in ``moving`` that begin as copies of weights follow these weights, so they are listed as weights too.
+    All other tensors without gradient are frozen. Their digests make sure that all parties use the same values.
+
+    **Raises** UsageError if no tensor can be trained, or if a buffer that changes contains NaN or infinity.
+    """
+    weights = [parameter for parameter in module.parameters() if parameter.requires_grad]
+    learnable = {id(parameter) for parameter in weights}
+    statistics = list_statistics(module)
+    seen: set[int] = set()
+    tensors = []
+    for name, tensor in module.state_dict(keep_vars=True).items():
+        if not isinstance(tensor, Tensor) or id(tensor) in seen:  # extra state may be anything
+            continue
+        seen.add(id(tensor))
+        shape = tuple(tensor.shape) + (2,) * tensor.is_complex()
+        dtype = str(tensor.dtype).removeprefix("torch.")
+        if id(tensor) in learnable or (name in moving and _is_copy(tensor, weights)):
+            tensors.append(TensorInfo(name, shape, dtype, "train"))
+        elif name in moving or (name in statistics and tensor.is_floating_point()):
+            tensors.append(_describe_buffer(name, shape, dtype, tensor))
+        else:
+            tensors.append(TensorInfo(name, shape, dtype, "frozen", digest=compute_digest(tensor)))
+    if not any(info.kind == "train" for info in tensors):
+        raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
+    return ModelInfo(tuple(tensors), list_embeddings(module))
+
+
+def list_embeddings(module: nn.Module) -> tuple[str, ...]:
+    """Return the names of the trained tensors in which only the rows of the data's words or ids get a gradient."""
+    layers = (layer for layer in module.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag))
+    tables = {id(parameter) for layer in layers for parameter in layer.parameters()}
+    keras_tables = (".embeddings", ".lora_embeddings_a") if isinstance(module, KerasModule) else ()
+    return tuple(
+        name
+        for name, parameter in module.named_parameters()
+        if parameter.requires_grad
+        and (id(parameter) in tables or "lora_embedding_A" in name or name.endswith(keras_tables))
+        and not _POSITIONS.search(name)
+    )
+
+
+def _is_copy(tensor: Tensor, weights: Iterable[Tensor]) -> bool:
+    """Return whether a parameter equals one of the weights, like a slow copy of a network (a mean teacher)."""
+    alike = (each for each in weights if each.shape == tensor.shape and each.dtype == tensor.dtype)
+    return isinstance(tensor, nn.Parameter) and any(torch.equal(each.to(tensor.device), tensor) for each in alike)
+
+
+def _describe_buffer(name: str, shape: tuple[int, ...], dtype: str, tensor: Tensor) -> TensorInfo:
+    if not torch.isfinite(tensor).all():
+        raise UsageError(
+            f"The buffer {name} contains NaN or infinity before the first training step, but a model must be "
+            "finite. Set the buffer in build_model, for instance by running the module on an example."
+        )
+    return TensorInfo(name, shape, dtype, "variance" if name.rpartition(".")[2] == "running_var" else "buffer")
+
+
+def compute_digest(tensor: Tensor) -> bytes:
+    """Return a tensor's digest. The genesis contains this digest for each frozen tensor."""
+    whole = get_local(tensor).detach().cpu().contiguous()
+    parts = torch.view_as_real(whole) if whole.is_complex() else whole
+    contents = parts.reshape(-1).view(torch.uint8).numpy()
+    if sys.byteorder == "big":
+        contents = contents.reshape(-1, parts.element_size())[:, ::-1]
+    dtype = str(tensor.dtype).removeprefix("torch.")
+    return compute_tensor_digest(dtype, tuple(parts.shape), np.ascontiguousarray(contents).data)
+
+
+def find_other_frozen(module: nn.Module, info: ModelInfo) -> str | None:
+    """Return the name of a frozen tensor whose digest differs from that in ``info``, or None."""
+    state = module.state_dict()
+    frozen = (tensor for tensor in info.tensors if tensor.kind == "frozen")
+    return next((tensor.name for tensor in frozen if compute_digest(state[tensor.name]) != tensor.digest), None)
+
+
+def read_vector(module: nn.Module, info: ModelInfo) -> Vector:
+    """Return the flat vector of a newly built module."""
+    state = module.state_dict()
+    vector = np.empty(info.size, dtype=np.float32)
+    for tensor, start, stop in info.layout:
+        vector[start:stop] = view_as_floats(state[tensor.name]).reshape(-1).cpu().float().numpy()
+    return vector
+
+
+def view_as_floats(tensor: Tensor) -> Tensor:
+    """Return a tensor of real numbers. A complex tensor gets a new last dimension for real and imaginary part."""
+    tensor = get_local(tensor)
+    return torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
+
+
+def find_dtype(module: nn.Module) -> torch.dtype:
+    """Return the dtype in which the module computes: the dtype of its first parameter that is not complex."""
+    return next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
+
+
+_PLAIN = (str, bytes, int, float, complex, bool, type(None), type, torch.dtype, torch.device, torch.Size)
+_OPAQUE = (types.FunctionType, types.MethodType, types.BuiltinFunctionType, types.ModuleType)
+_FOREIGN = frozenset({"flobc", "torch", "numpy", *sys.stdlib_module_names}) - {"__main__"}
+"""Objects from these libraries, such as loggers and locks, are not recorded. Lists, dicts and sets always are."""
+
+
+class ModuleState:
+    """Records everything that ``module`` refers to, and restores it on request.
+
+    The tensors in ``lasting`` are left out. The caller restores them.
+    """
+
+    def __init__(self, module: nn.Module, lasting: Iterable[Tensor]) -> None:
+        self._known: dict[int, Any] = {id(tensor): tensor for tensor in lasting}
+        self._dicts: list[tuple[dict[Any, Any], dict[Any, Any]]] = []
+        self._empty: list[dict[Any, Any]] = []  # every module has a dozen empty dictionaries, for hooks
+        self._lists: list[tuple[list[Any] | deque[Any], list[Any]]] = []
+        self._sets: list[tuple[set[Any], set[Any]]] = []
+        self._tensors: list[tuple[Tensor, Tensor]] = []
+        self._arrays: list[tuple[np.ndarray, np.ndarray]] = []
+        self._generators: list[AnyGenerator] = []
+        waiting: list[Any] = [module]
+        while waiting:
+            value = waiting.pop()
+            if isinstance(value, _PLAIN) or id(value) in self._known:
+                continue
+            self._known[id(value)] = value  # keep the object alive, so that no other one gets its id
+            waiting.extend(self._remember(value))
+        states = list(map(describe_state, self._generators))
+        self._labels = [f"module/{states.index(state)}" for state in states]  # equal seeds stay equal
+
+    def restore(self, seed: int) -> None:
+        """Restore everything that was recorded. Generators that the module owns are seeded with ``seed``."""
+        for filled in filter(None, self._empty):
+            filled.clear()
+        for current, saved in self._dicts:
+            if not _are_same(current.values(), saved.values()):
+                current.clear()
+                current.update(saved)
+        for sequence, items in self._lists:
+            if not _are_same(sequence, items):
+                sequence.clear()
+                sequence.extend(items)
+        for group, members in self._sets:
+            group.intersection_update(members)
+            group.update(members)
+        with torch.no_grad():
+            for tensor, contents in self._tensors:  # all of them, because torch cannot detect writes to ``data``
+                if tensor.shape != contents.shape or 0 in tensor.stride():  # an expanded tensor cannot be written to
+                    tensor.data = contents.clone()
+                else:
+                    tensor.copy_(contents)
+        for array, values in self._arrays:
+            np.copyto(array, values)
+        self.seed_generators(seed)
+
+    def has_bound_closure(self) -> bool:
+        """Return whether a function, such as a hook, encloses a part of the module. Its copy would use the original."""
+        functions = (each for each in self._known.values() if isinstance(each, types.FunctionType))
+        enclosed = (value for function in functions for _, value in list_enclosed(function))
+        return any(id(getattr(value, "__self__", value)) in self._known for value in enclosed)
+
+    def seed_generators(self, seed: int) -> None:
+        """Seed the generators that the module owns."""
+        for generator, label in zip(self._generators, self._labels, strict=True):
+            seed_generator(generator, derive_child_seed(seed, label))
+
+    def has_changed(self) -> bool:
+        """Return whether anything changed since it was recorded. Always True if the module owns a generator."""
+        return bool(self._generators) or not (
+            not any(self._empty)
+            and all(_are_same(current.values(), saved.values()) for current, saved in self._dicts)
+            and all(_are_same(current, saved) for current, saved in self._lists)
+            and all(current == saved for current, saved in self._sets)
+            and all(torch.equal(current, saved) for current, saved in self._tensors)
+            and all(np.array_equal(current, saved) for current, saved in self._arrays)
+        )
+
+    def _remember(self, value: Any) -> Iterator[Any]:
+        """Record one object, and yield the objects to which it refers."""
+        if isinstance(value, Tensor):
+            self._tensors.append((value, value.detach().clone()))
+        elif isinstance(value, np.ndarray):
+            if value.flags.writeable:
+                self._arrays.append((value, value.copy()))
+        elif isinstance(value, dict) and not value:
+            self._empty.append(value)
+        elif isinstance(value, dict):
+            self._dicts.append((value, dict(value)))
+            yield from value.values()
+        elif isinstance(value, list | deque):
+            self._lists.append((value, list(value)))
+            yield from value
+        elif isinstance(value, set):
+            self._sets.append((value, set(value)))
+        elif isinstance(value, tuple | frozenset):
+            yield from value
+        elif isinstance(value, AnyGenerator):
+            self._generators.append(value)
+        elif isinstance(value, nn.Module) or _is_owned(value):
+            self._dicts.append((vars(value), dict(vars(value))))
+            yield from vars(value).values()
+
+
+def _are_same(current: Collection[Any], saved: Collection[Any]) -> bool:
+    """Return whether two collections hold the same objects in the same order."""
+    return len(current) == len(saved) and all(map(is_, current, saved))
+
+
+def _is_owned(value: object) -> bool:
+    """Return whether this is a plain object of the model's own code, such as a configuration or a running average."""
+    if isinstance(value, _OPAQUE) or not hasattr(value, "__dict__"):
+        return False
+    is_namespace = isinstance(value, types.SimpleNamespace | argparse.Namespace)
+    return is_namespace or type(value).__module__.partition(".")[0] not in _FOREIGN

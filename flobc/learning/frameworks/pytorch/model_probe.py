@@ -1,0 +1,196 @@
+"""Train a module briefly to find out whether it draws random numbers, and which tensors it changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from flobc.learning.frameworks.pytorch.determinism import (
+    GeneratorStates,
+    RecomputationDetector,
+    list_dropouts,
+    own_randomness,
+)
+from flobc.learning.frameworks.pytorch.device import get_device
+from flobc.learning.frameworks.pytorch.keras_models import KerasModule
+from flobc.learning.frameworks.pytorch.lightning_modules import has_batch_hooks
+from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest
+from flobc.learning.frameworks.pytorch.placement import get_local, list_devices, list_sharded
+from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
+from flobc.learning.task_api.task import Examples
+
+_NUDGE = 0.01
+"""How much each weight is increased between two passes, to detect tensors that are copies of weights."""
+
+ComputeLoss = Callable[[nn.Module], Tensor]
+
+_FEW = 4
+"""Number of examples for the probe. BatchNorm needs more than one; models that take pairs need an even number."""
+
+
+@dataclass(frozen=True)
+class ModelTraits:
+    """How a module behaves.
+
+    - ``draws_training``, ``draws_evaluation``: it uses the process's default random generators, apart from
+      ``torch.nn.Dropout`` in training, which ``has_dropout`` states.
+    - ``recomputes``: it computes parts again for the gradient (activation checkpointing). This resets the default
+      generators, whether or not these parts draw random numbers. Hooks that draw in a backward pass count too.
+    - ``is_plain``: it lies whole on the node's device, and ``torch.func`` can call it with other weights.
+    - ``remembers``: a call changes something that is not part of the vector.
+    - ``moving``: tensors without gradient that change during training.
+    - ``set_up``: a tensor that the first batch of every training would initialise.
+    """
+
+    draws_training: bool
+    draws_evaluation: bool
+    recomputes: bool
+    remembers: bool
+    moving: frozenset[str]
+    set_up: str | None = None
+    has_dropout: bool = False
+    is_plain: bool = True
+
+    def is_function(self, *, training: bool) -> bool:
+        """Return whether outputs depend only on weights and inputs, so that ``vmap`` can compute them."""
+        draws = self.draws_training or self.has_dropout if training else self.draws_evaluation
+        return self.is_plain and not (self.remembers or draws or (training and self.moving))
+
+
+def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> ModelTraits:
+    """Return the traits of the modules that ``build_module`` returns.
+
+    If the module seems to draw random numbers, the probe is repeated. Another thread may have drawn them, such as
+    Kafka's client for its retry delays.
+    """
+    traits = _try(build_module(), compute_loss)
+    if not (traits.draws_training or traits.draws_evaluation):
+        return traits
+    again = _try(build_module(), compute_loss)
+    return replace(
+        traits,
+        recomputes=traits.recomputes and again.recomputes,
+        draws_training=traits.draws_training and again.draws_training,
+        draws_evaluation=traits.draws_evaluation and again.draws_evaluation,
+    )
+
+
+def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
+    candidates = list_candidates(module)
+    # Buffers are copied, because torch refuses to resize a tensor whose memory numpy has seen.
+    before = {
+        name: (tensor.shape, compute_digest(tensor if isinstance(tensor, nn.Parameter) else tensor.clone()))
+        for name, tensor in candidates.items()
+    }
+    module.train()
+    dropouts = _switch_off_dropout(module)
+    marks = list_marks(module)
+    kept = module.state_dict(keep_vars=True)
+    state = ModuleState(module, [tensor for name, tensor in kept.items() if name not in marks])
+    with own_randomness(0), torch.enable_grad():
+        start = GeneratorStates.read()
+        loss, first = _find_written(module, compute_loss)
+        recomputes = _runs_again(loss)
+        _nudge(module)
+        _, second = _find_written(module, compute_loss)
+        trained = GeneratorStates.read()
+        module.eval()
+        with torch.no_grad():
+            compute_loss(module)
+        evaluated = GeneratorStates.read()
+    module.train()
+    _switch_off_dropout(module)
+    after = list_candidates(module)
+    moving = frozenset(name for name, (_, digest) in before.items() if compute_digest(after[name]) != digest)
+    remembers = state.has_changed()
+    # If only the first pass writes a weight, the weight was initialised from the first batch. If only the first pass
+    # sets a flag, the same holds for the tensors that change. The chain cannot store a tensor whose size changes.
+    once = [name for name in sorted(first - second) if (moving if name in marks else remembers)]
+    resized = [name for name, (shape, _) in before.items() if after[name].shape != shape]
+    return ModelTraits(
+        draws_training=recomputes or not start.equals(trained),
+        draws_evaluation=not trained.equals(evaluated),
+        recomputes=recomputes,
+        remembers=remembers,
+        moving=moving,
+        set_up=next(iter(resized + once), None),
+        has_dropout=bool(dropouts),
+        is_plain=_is_plain(module),
+    )
+
+
+def _switch_off_dropout(module: nn.Module) -> list[nn.Dropout]:
+    """Put a trial module's dropout layers in evaluation mode, to see whether anything else draws. Return them."""
+    return [part.eval() for part in list_dropouts(module)]
+
+
+def _is_plain(module: nn.Module) -> bool:
+    is_foreign = isinstance(module, KerasModule) or has_batch_hooks(module) or list_sharded(module)
+    return not is_foreign and list_devices(module) == {get_device()}
+
+
+def _runs_again(loss: Tensor) -> bool:
+    """Compute the gradient, and return whether a part of the module was computed again for it, or drew numbers."""
+    if not loss.requires_grad:
+        return False
+    watch = RecomputationDetector()
+    before = GeneratorStates.read()
+    watch.backward(loss)
+    return watch.reran or not GeneratorStates.read().equals(before)
+
+
+def list_candidates(module: nn.Module) -> dict[str, Tensor]:
+    """Return the tensors without gradient that training may change. Only a trial step shows whether it does."""
+    statistics = list_statistics(module)
+    return {
+        name: tensor
+        for name, tensor in module.state_dict(keep_vars=True).items()
+        if isinstance(tensor, Tensor)
+        and (tensor.is_floating_point() or tensor.is_complex())
+        and not tensor.requires_grad
+        and name not in statistics
+    }
+
+
+def list_marks(module: nn.Module) -> dict[str, Tensor]:
+    """Return the counters and flags in the state dict, which are reset before every call.
+
+    BatchNorm's counter is left out, because it affects no result unless ``momentum`` is None.
+    """
+    return {
+        name: tensor
+        for name, tensor in module.state_dict(keep_vars=True).items()
+        if isinstance(tensor, Tensor)
+        and not (tensor.is_floating_point() or tensor.is_complex())
+        and name.rpartition(".")[2] != "num_batches_tracked"
+        and not (isinstance(tensor, nn.Parameter) and tensor.dim() > 1)  # quantized weights
+    }
+
+
+def _find_written(module: nn.Module, compute_loss: ComputeLoss) -> tuple[Tensor, set[str]]:
+    """Return the loss, and the names of the weights, counters and flags that the forward pass itself changed."""
+
+    def list_tensors() -> dict[str, Tensor]:
+        marks = list_marks(module)  # first, because a state dict makes FSDP2 free its gathered parameters
+        learnt = {name: get_local(each) for name, each in module.named_parameters() if each.requires_grad}
+        return learnt | marks
+
+    before = {name: tensor.detach().clone() for name, tensor in list_tensors().items()}
+    loss = compute_loss(module)
+    return loss, {name for name, tensor in list_tensors().items() if not torch.equal(tensor, before[name])}
+
+
+def _nudge(module: nn.Module) -> None:
+    with torch.no_grad():
+        for parameter in module.parameters():
+            if parameter.requires_grad:
+                parameter.add_(_NUDGE)
+
+
+def take_few(examples: Examples) -> Examples:
+    """Return the first few examples, repeated if there are fewer than :data:`_FEW`."""
+    return examples[np.arange(_FEW) % len(examples)] if len(examples) else examples

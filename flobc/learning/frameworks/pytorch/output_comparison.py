@@ -1,0 +1,112 @@
+"""Compare the outputs of two modules that should be the same model, and name the constants in which they differ."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import math
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor, nn
+
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, view_as_floats
+from flobc.learning.task_api.capabilities import REHEARSAL_MOVE
+
+CHECK_SEED = 0xC4EC
+"""Any seed but that of the chain's modules, so that a check notices tensors that a builder or loader draws."""
+_TOLERANCE = 1e-3
+HALF_TOLERANCE = 0.05
+"""The share of the outputs' norm that rounding can explain, with float32 and with 16 bits."""
+_KEPT_OUTPUTS = 1 << 20
+"""Of a larger output, only a regular sample is compared, because the logits of long texts take gigabytes."""
+
+Run = Callable[[nn.Module], Any]
+"""A function that returns a module's outputs for a few examples."""
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Behaviour:
+    """A module's ``outputs``, of shape (N,), and its ``constants`` outside the state dict. It holds no weights."""
+
+    outputs: npt.NDArray[np.float64]
+    constants: Mapping[str, object]
+    tolerance: float
+
+    def describe_difference(self, other: Behaviour) -> str | None:
+        """Return how the outputs of ``other`` differ by more than rounding, or None."""
+        distance = math.inf
+        if self.outputs.shape == other.outputs.shape:
+            distance = math.sqrt(((other.outputs - self.outputs) ** 2).sum() / max((self.outputs**2).sum(), 1e-24))
+        if distance <= self.tolerance:
+            return None
+        names = [name for name, value in self.constants.items() if other.constants.get(name, value) != value]
+        cause = f", and it has other values in {', '.join(names[:4])}" if names else ""
+        return f"its outputs differ from those of the chain's model by {distance:.1%}{cause}"
+
+
+def list_constants(module: nn.Module) -> dict[str, object]:
+    """Return what a module holds outside its state dict: numbers as texts, arrays as digests, and lists of these."""
+    known = set(map(id, module.state_dict(keep_vars=True).values()))
+    return {
+        name: value
+        for path, layer in module.named_modules()
+        for key, attribute in (*vars(layer).items(), *layer.named_buffers(recurse=False))
+        if key not in ("training", "_buffers")
+        for name, value in _list_constants(f"{path}.{key}".lstrip("."), attribute, known)
+    }
+
+
+def observe(module: nn.Module, run: Run) -> Behaviour:
+    """Run a module in evaluation mode, always with the same random numbers."""
+    stored = [each for each in module.state_dict(keep_vars=True).values() if isinstance(each, Tensor)]
+    constants = list_constants(module)
+    ModuleState(module, stored).seed_generators(CHECK_SEED)
+    with own_randomness(CHECK_SEED), torch.no_grad():
+        flat = [view_as_floats(each.detach()).reshape(-1) for each in _list_tensors(run(module.eval()))]
+    parts = [each[:: len(each) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for each in flat]
+    outputs = np.nan_to_num(np.concatenate([np.empty(0), *parts]), posinf=0, neginf=0)
+    is_half = any(each.dtype in (torch.float16, torch.bfloat16) for each in stored)
+    return Behaviour(outputs, constants, HALF_TOLERANCE if is_half else _TOLERANCE)
+
+
+def move_weights(module: nn.Module) -> nn.Module:
+    """Change the trained weights at random, as a training would. A new adapter has no effect, and so shows no fault."""
+    generator = torch.Generator().manual_seed(CHECK_SEED)
+    for weight in (view_as_floats(each.detach()) for each in module.parameters() if each.requires_grad):
+        noise = torch.randn(weight.shape, generator=generator).mul_(REHEARSAL_MOVE).to(weight)
+        weight.add_(noise.mul_(weight) if weight.any() else noise)  # a positive weight stays positive
+    return module
+
+
+def _list_tensors(outputs: Any) -> Iterator[Tensor]:
+    if isinstance(outputs, Tensor):
+        yield outputs.to_dense()
+    elif isinstance(outputs, Mapping | list | tuple):
+        for each in outputs.values() if isinstance(outputs, Mapping) else outputs:
+            yield from _list_tensors(each)
+    elif dataclasses.is_dataclass(outputs) or isinstance(outputs, torch.distributions.Distribution):
+        yield from _list_tensors(getattr(outputs, "__dict__", {}))
+
+
+def _list_constants(name: str, value: Any, known: set[int]) -> Iterator[tuple[str, object]]:
+    if isinstance(value, str):  # such as a path, which may differ from process to process
+        return
+    if isinstance(value, int | float | np.generic):
+        yield name, repr(value)
+    elif id(value) in known:
+        return
+    elif isinstance(value, Tensor):
+        yield name, compute_digest((value if value.layout == torch.strided else value.to_dense()).clone())
+    elif isinstance(value, np.ndarray):
+        yield name, hashlib.sha256(value.tobytes()).digest()
+    elif isinstance(value, nn.Module):  # a layer in a plain list is no submodule
+        yield name, [each for weight in value.parameters() for _, each in _list_constants(name, weight, known)]
+    elif isinstance(value, dict | list | tuple) and value and not name.endswith("_modules"):
+        known.add(id(value))
+        items = value.values() if isinstance(value, dict) else value
+        yield name, [each for item in items for _, each in _list_constants(name, item, known)]

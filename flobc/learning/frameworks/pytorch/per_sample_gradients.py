@@ -1,0 +1,242 @@
+"""Compute the gradient of each example's loss, for training with differential privacy.
+
+**Theory of operation.** The model always gets a batch of one example, so no example can affect the gradient of another
+one. ``torch.func.vmap`` computes many such batches at once, but only for pure functions that do not branch on values.
+All other models, such as transformers with masks and recurrent networks, get one example after another. Before each
+example, the module is restored, and its random numbers are seeded from the model and this example alone. The
+examples of a dataset always come one by one, because a ``collate_fn`` may pad or mix them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor, nn
+from torch.func import functional_call, grad, vmap
+from torch.overrides import TorchFunctionMode
+
+from flobc.errors import DataError, UsageError, describe_origin
+from flobc.learning.frameworks.pytorch.batches import Batch, Inputs
+from flobc.learning.frameworks.pytorch.custom_loop import CustomLoopMixin
+from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
+from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.model_factory import view_as_floats
+from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
+from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.task_api.calls import is_replaced
+from flobc.learning.task_api.task import DatasetExamples, Examples, Vector, describe_features
+
+_NUMBERS_PER_PART = 1 << 24
+"""How many numbers the gradients and activations of one part have at most, unless a single example has more."""
+_COMPARED = 1 << 16
+"""About so many numbers of each gradient are compared to find out whether examples affect each other."""
+_TOLERANCE = 0.01
+_HALF_TOLERANCE = 0.1
+"""The share of a gradient's norm that rounding can explain, with float32 and with 16 bits."""
+
+
+class PerSampleGradientMixin(CustomLoopMixin):
+    """The methods of :class:`~flobc.GradientTask`, for a task whose model is a torch module.
+
+    The module is in evaluation mode. So dropout is off, because it would only add more noise.
+    """
+
+    _part_sizes: dict[str, int]
+
+    def _find_traits(self, examples: Examples) -> ModelTraits:
+        raise NotImplementedError
+
+    def _replica(self, vector: Vector, examples: Examples, seed: int) -> FlatModule:
+        raise NotImplementedError
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return an untrained model."""
+        raise NotImplementedError
+
+    def require_gradients(self) -> None:
+        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
+        if self.has_own_loop or is_replaced(type(self), "train", "train_many"):
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because it has its own training loop, which does "
+                "not hide single examples. Use a plain torch module, without train_model, build_trainer, Keras's fit "
+                "or Lightning's training_step, or train without privacy."
+            )
+        few = self._load_few()
+        traits = self._find_traits(few)
+        if traits.moving:
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because its model writes to the tensor "
+                f"{min(traits.moving)}, which would reveal examples without noise. Remove that from the model."
+            )
+        if isinstance(few, DatasetExamples) and few.weights is not None:
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy and a weighted sampler, because the guarantee "
+                "needs the same chance for every example; leave out the sampler."
+            )
+        if isinstance(few, DatasetExamples) and not is_repeatable(few):
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because its dataset draws from a generator that "
+                "FLoBC cannot seed, so one example could change the transforms of all others. Make the generator an "
+                "attribute of the dataset, or use the default one of torch or numpy."
+            )
+        try:
+            vector = self.initial_vector(0)
+            replica = self._replica(vector, few, seed=0)
+            source = self._open(few, replica.flat.device, replica.dtype)
+            gradients = self.iterate_gradients(vector, few)
+            if isinstance(source, DatasetBatches):  # with the same fixed transforms as the batch
+                gradients = (self._differentiate(replica, vector, one, draws=True) for one in source.split(1))
+            alone = np.concatenate(list(gradients))
+            batch = next(source.split(len(few)))
+            # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
+            together = None if traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
+        except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
+                f"one example ({describe_origin(error)}). Let it treat each example by itself."
+            ) from error
+        tolerance = _HALF_TOLERANCE if replica.dtype.itemsize < 4 else _TOLERANCE
+        if not _is_separable(alone, together, tolerance):
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because the gradients of single examples vanish "
+                "or do not add up to that of their batch. Its loss or model probably compares examples, as Cox's and "
+                "contrastive losses do; use one that treats each example by itself."
+            )
+
+    def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
+        """Yield the gradient of each example's loss, in parts whose memory does not grow with the number of examples.
+
+        **Shapes**: (N, D).
+        """
+        replica = self._replica(vector, examples, seed=0)
+        traits = self._find_traits(examples)
+        batch = self._open(examples, replica.flat.device, replica.dtype)
+        if isinstance(batch, DatasetBatches):
+            for one, seed in batch.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
+                yield self._differentiate(replica, vector, one, seed, draws=traits.draws_evaluation)
+            return
+        shape = describe_features(examples.features)
+        if shape not in self._part_sizes:
+            is_pure = traits.is_function(training=False)
+            self._part_sizes[shape] = self._choose_part_size(replica, next(batch.split(1))) if is_pure else 0
+        if self._part_sizes[shape]:
+            names = self._list_names()
+            for part in batch.split(self._part_sizes[shape]):
+                yield _compute_gradients(replica.module.eval(), names, self._objective, part).cpu().numpy()
+            return
+        model = hashlib.sha256(vector.tobytes()).digest()
+        for row, one in enumerate(batch.split(1)):
+            digest = hashlib.sha256(model + examples[row : row + 1].digest().encode()).digest()
+            yield self._differentiate(replica, vector, one, int.from_bytes(digest[:8]), draws=traits.draws_evaluation)
+
+    def _choose_part_size(self, replica: FlatModule, example: Batch) -> int:
+        """Return how many examples ``vmap`` should get at once, or 0 if it cannot compute this model."""
+        module = replica.module.eval()
+        try:
+            with warnings.catch_warnings():
+                warnings.filterwarnings("ignore", "There is a performance drop")
+                _compute_gradients(module, self._list_names(), self._objective, example)
+        except Exception:  # vmap raises many kinds of errors; a fault of the model itself occurs again in the loop
+            return 0
+        activations = _count_activations(module, self._objective, example)
+        return max(1, _NUMBERS_PER_PART // (len(replica.flat) + activations))
+
+    def _differentiate(
+        self, replica: FlatModule, vector: Vector, batch: Batch, seed: int = 0, *, draws: bool = False
+    ) -> npt.NDArray[np.float32]:
+        """Return the gradient of a batch's loss, which no earlier call affects. **Shapes**: (1, D)."""
+        replica.restore(vector, seed)
+        module = replica.module.eval()
+        with replica.seeded(seed, draws or replica.recomputes), replica.drawing():
+            loss = self._objective.loss(batch.feed(module, self._objective.feeds_labels), batch.labels)
+            if not loss.requires_grad:
+                return np.zeros((1, len(vector)), np.float32)
+            replica.differentiate(loss)
+        with torch.no_grad():
+            replica.collect()
+        return replica.gradient.cpu().numpy()[None].copy()
+
+    def _list_names(self) -> list[str]:
+        return [tensor.name for tensor, _, _ in self.model_info().layout]
+
+
+class _ResultCounter(TorchFunctionMode):
+    """Context manager: count the numbers in the results of all torch functions that this thread calls."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.numbers = 0
+
+    def __torch_function__(
+        self,
+        func: Callable[..., Any],
+        types: Any,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+    ) -> Any:
+        result = func(*args, **(kwargs or {}))
+        parts = result if isinstance(result, tuple | list) else [result]
+        self.numbers += sum(part.numel() for part in parts if isinstance(part, Tensor))
+        return result
+
+
+def _count_activations(module: nn.Module, objective: Objective, example: Batch) -> int:
+    """Return about how many numbers the forward pass of one example computes."""
+    with torch.no_grad(), _ResultCounter() as counter:
+        objective.loss(example.feed(module, objective.feeds_labels), example.labels)
+    return int(counter.numbers)
+
+
+def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float32] | None, tolerance: float) -> bool:
+    """Return whether the gradient of a batch is a weighted sum of its examples' gradients, of which some are not 0.
+
+    Any weights are accepted, because the mean over tokens weights each text by its length. Without any gradient, a
+    training would publish only noise. **Shapes**: ``alone`` (N, D), ``together`` (D,) or None if it is unknown.
+    """
+    is_finite = np.isfinite(alone).all(axis=1)
+    if not (is_finite & alone.any(axis=1)).any():
+        return False
+    if together is None:
+        return True
+    if not (is_finite.all() and np.isfinite(together).all()):
+        return True  # an example has a missing value; training leaves it out
+    step = max(1, len(together) // _COMPARED) | 1  # odd, because most layers have an even width
+    single = alone[:, ::step].T.astype(np.float64)
+    whole = together[::step].astype(np.float64)
+    rest = whole - single @ np.linalg.lstsq(single, whole)[0]
+    return bool(np.linalg.norm(rest) <= tolerance * max(np.linalg.norm(whole), np.linalg.norm(single) / len(alone)))
+
+
+def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:
+    state = module.state_dict(keep_vars=True)
+    return {name: state[name].detach() for name in names}
+
+
+def _compute_loss(
+    module: nn.Module, objective: Objective, weights: dict[str, Tensor], inputs: Inputs, labels: Tensor
+) -> Tensor:
+    more = {"labels": labels} if objective.feeds_labels else {}
+    if isinstance(inputs, dict):
+        return objective.loss(functional_call(module, weights, (), more | inputs), labels)
+    return objective.loss(functional_call(module, weights, (inputs,), more), labels)
+
+
+def _compute_gradients(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
+    """Return the gradients of the tensors ``names``, one row per example. **Shapes**: (N, D)."""
+
+    def compute_loss(weights: dict[str, Tensor], inputs: Any, labels: Tensor) -> Tensor:
+        # The model gets a batch of one example, so no example can affect another one.
+        one = {name: value[None] for name, value in inputs.items()} if isinstance(inputs, dict) else inputs[None]
+        return _compute_loss(module, objective, weights, one, labels[None])
+
+    labels = require_tensor(batch.labels)
+    gradients = vmap(grad(compute_loss), in_dims=(None, 0, 0))(_read_weights(module, names), batch.inputs, labels)
+    rows = [view_as_floats(gradients[name]).reshape(len(batch), -1).float() for name in names]
+    return torch.cat(rows, dim=1)

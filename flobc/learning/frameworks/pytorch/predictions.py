@@ -1,0 +1,254 @@
+"""Bring a model's outputs and their labels into one form, from which every metric is computed.
+
+Theory of operation: a shape does not say what an output means. One column may be a number, a logit or a probability.
+So outputs are read only if the loss defines their meaning, or an ``Objective`` declares it. Otherwise there are no
+predictions, and no figure that needs them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.library_losses import get_given, get_ignored
+from flobc.learning.frameworks.pytorch.nested_labels import Labels, NestedLabels, require_tensor, unwrap_labels
+from flobc.learning.frameworks.pytorch.objectives import (
+    IGNORED,
+    Objective,
+    align_classes,
+    find_field,
+    find_scores,
+    has_same_layout,
+    predicts_next_token,
+)
+from flobc.learning.task_api.capabilities import Outcomes
+
+Kind = Literal["classes", "flags", "numbers"]
+DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs losses-and-metrics losses`)"
+_TINY = 1e-300
+"""Replaces a probability of 0, whose logarithm would look like the output of a model that diverged."""
+
+
+@dataclass(frozen=True)
+class Predictions:
+    """The scores of a batch and their labels. Scores of classes and flags are logits.
+
+    **Shapes**: for ``classes``, scores (N, C, ...) and class numbers (N, ...); otherwise (N, K, ...) each.
+    """
+
+    kind: Kind
+    scores: Tensor
+    labels: Tensor
+
+    @property
+    def known(self) -> Tensor:
+        """Whether each label is known. NaN marks an unknown one, and so does -100 unless labels are numbers."""
+        return ~self.labels.isnan() if self.kind == "numbers" else ~self.labels.isnan() & (self.labels != IGNORED)
+
+    @property
+    def targets(self) -> Tensor:
+        """The labels, with flags as whole numbers."""
+        return (self.labels > 0.5).long() if self.kind == "flags" else self.labels
+
+    @property
+    def decisions(self) -> Tensor:
+        """The model's answers, in the form of ``targets``."""
+        if self.kind == "numbers":
+            return self.scores
+        return self.scores.argmax(1) if self.kind == "classes" else (self.scores > 0).long()
+
+    @property
+    def probabilities(self) -> Tensor:
+        """The probability of each class or flag. In float32, confident answers would all be 1 and lose their order."""
+        if self.kind == "numbers":
+            return self.scores
+        return self.scores.double().softmax(1) if self.kind == "classes" else self.scores.double().sigmoid()
+
+    @property
+    def is_mask(self) -> bool:
+        """Whether each pixel or voxel has a class or flags."""
+        return self.kind != "numbers" and self.scores.dim() > 3
+
+    def flatten(self) -> Predictions:
+        """Return one row for each example, token or pixel that has a known label."""
+        scores = self.scores.movedim(1, -1).flatten(0, -2)
+        labels = self.labels.flatten() if self.kind == "classes" else self.labels.movedim(1, -1).flatten(0, -2)
+        rows = Predictions(self.kind, scores, labels)
+        kept = rows.known if self.kind == "classes" else rows.known.any(1)
+        return rows if kept.all() else Predictions(self.kind, scores[kept], labels[kept])
+
+    def to_cpu(self) -> Predictions:
+        """Return the predictions in main memory, with at least the precision of float32."""
+        dtype = torch.promote_types(self.scores.dtype, torch.float32)
+        return replace(self, scores=self.scores.to("cpu", dtype), labels=self.labels.cpu())
+
+
+def has_background_channel(objective: Objective, predictions: Predictions) -> bool:
+    """Return whether the first of several masks is the background: MONAI's loss says so, or the labels are one-hot."""
+    if predictions.kind != "flags" or not predictions.is_mask or predictions.scores.shape[1] == 1:
+        return False
+    loss = get_given(objective).given
+    parts = loss.modules() if isinstance(loss, nn.Module) and objective.select is None else ()
+    is_declared = any(not getattr(part, "include_background", True) for part in parts)
+    return is_declared or bool((predictions.targets.sum(1) == 1)[predictions.known.all(1)].all())
+
+
+def select_compared(objective: Objective, outputs: Any, labels: Labels) -> tuple[Any, Any]:
+    """Return the outputs and labels that metrics compare."""
+    if objective.select is None:
+        return outputs, labels
+    outputs, chosen = objective.select(outputs, unwrap_labels(labels))
+    if isinstance(chosen, Tensor):
+        return outputs, chosen if chosen.is_floating_point() or isinstance(labels, Tensor) else chosen.long()
+    is_listed = isinstance(labels, NestedLabels) and labels.is_listed and isinstance(chosen, list | tuple)
+    return outputs, NestedLabels(chosen, len(labels), is_listed)
+
+
+def read_predictions(objective: Objective, outputs: Any, labels: Labels) -> Predictions | None:
+    """Return the predictions for a batch, or None if the meaning of the outputs is not known.
+
+    **Raises** UsageError if the shapes of outputs and labels do not fit this meaning.
+    """
+    answers = objective.answers
+    if answers is None:
+        return _read_model_output(outputs, labels) if objective.feeds_labels and isinstance(labels, Tensor) else None
+    outputs, selected = select_compared(objective, outputs, labels)
+    labels = require_tensor(selected)
+    if answers in ("classes", "class_probabilities"):
+        scores, labels = _read_classes(objective, outputs, labels)
+        return Predictions("classes", scores if answers == "classes" else _compute_logarithm(scores), labels)
+    scores = find_scores(outputs)
+    _require_fit(has_same_layout(scores, labels), scores, labels)
+    if answers == "flag_probabilities":
+        scores = _compute_logarithm(scores) - _compute_logarithm(1 - scores.double())
+    if answers != "numbers" and get_ignored(objective) != IGNORED:
+        labels = labels.masked_fill(labels == get_ignored(objective), IGNORED)
+    return _pair("numbers" if answers == "numbers" else "flags", scores, labels)
+
+
+def read_outcomes(objective: Objective, outputs: Any, labels: Labels, *, is_survival: bool) -> Outcomes | None:
+    """Return the predictions for a batch as arrays, or None unless each example has exactly one known outcome."""
+    if is_survival:
+        outputs, selected = select_compared(objective, outputs, labels)
+        risks = find_scores(outputs).cpu().double().flatten().numpy()
+        observed = require_tensor(selected).cpu().double().numpy()
+        return Outcomes("survival", risks, observed) if observed.shape == (len(risks), 2) else None
+    found = read_predictions(objective, outputs, labels)
+    if found is None or found.scores.dim() != 2 or found.labels.numel() != len(found.scores) or not found.known.all():
+        return None
+    scores = found.scores.cpu().double()
+    targets = found.targets.cpu().flatten()
+    if found.kind == "numbers":
+        return Outcomes("number", scores.flatten().numpy(), targets.double().numpy())
+    logits = scores if found.kind == "classes" else functional.pad(scores, (1, 0))
+    return Outcomes("classes", logits.numpy(), targets.numpy())
+
+
+def _compute_logarithm(probabilities: Tensor) -> Tensor:
+    return probabilities.double().clamp(min=_TINY).log()
+
+
+def _pair(kind: Kind, scores: Tensor, labels: Tensor) -> Predictions:
+    shape = tuple(scores.shape if scores.dim() > labels.dim() else labels.shape)
+    if len(shape) == 3 and kind == "numbers":  # a forecast: each time and quantity is a target of its own
+        shape = (shape[0], shape[1] * shape[2])
+    elif len(shape) in (1, 3):  # a single target, or a mask without a dimension for channels
+        shape = (shape[0], 1, *shape[1:])
+    return Predictions(kind, scores.reshape(shape), labels.reshape(shape))
+
+
+def _read_classes(objective: Objective, outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
+    scores = find_scores(outputs)
+    if scores.dim() < 2 or scores.numel() == labels.numel() == len(labels) or _is_single_channel(scores, labels):
+        raise UsageError(
+            f"The model's output {tuple(scores.shape)} has one score per label, but classes need a score each; for "
+            "yes-or-no labels use loss='binary_cross_entropy' or another loss with a sigmoid, and for numbers 'mse'."
+        )
+    if labels.shape == scores.shape:
+        if not torch.allclose(labels.sum(1).float(), labels.new_ones((), dtype=torch.float32), atol=0.02):
+            raise UsageError(
+                f"The labels {tuple(labels.shape)} are no probabilities of classes, because they do not add up to 1 in "
+                "the second dimension; for yes-or-no labels use loss='binary_cross_entropy', and for numbers 'mse'."
+            )
+        return scores, labels.argmax(1)
+    if labels.dim() == scores.dim():
+        _require_fit(labels.shape[1] == 1, scores, labels)
+        labels = labels[:, 0]
+    labels = labels.masked_fill(labels.isnan() | (labels == get_ignored(objective)), IGNORED)
+    if labels.is_floating_point() and not labels.frac().any():
+        labels = labels.long()
+    if get_given(objective).answers is None or labels.is_floating_point():
+        return align_classes(outputs, labels)
+    _require_fit(scores.shape[2:] == labels.shape[1:], scores, labels)  # torch and MONAI have the classes second
+    return scores, labels
+
+
+def _is_single_channel(scores: Tensor, labels: Tensor) -> bool:
+    return scores.numel() == labels.numel() and (scores.shape[1] == 1 or scores.dim() > labels.dim())
+
+
+def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> None:
+    if not fits:
+        raise UsageError(
+            f"Cannot compare the model's output {tuple(scores.shape)} with the labels {tuple(labels.shape)}; change "
+            "one of them, or give the task an Objective whose function 'select' returns what to compare."
+        )
+
+
+def _read_model_output(outputs: Any, labels: Tensor) -> Predictions | None:
+    """Read the output of a model that computes its own loss. In doubt, a meaning must reproduce that loss."""
+    scores = find_field(outputs, "logits")
+    if not isinstance(scores, Tensor):
+        return None
+    candidates = []
+    if has_same_layout(scores, labels):
+        candidates = [_pair("flags", scores, labels)] if 0 <= labels.min() <= labels.max() <= 1 else []
+        candidates.append(_pair("numbers", scores, labels))
+    elif labels.is_floating_point():
+        return None
+    elif predicts_next_token(outputs, labels) and scores.dim() == 3:
+        if hasattr(outputs, "past_key_values"):
+            return _shift(scores, labels)
+        # Models for speech with the CTC loss use the same class of output as the oldest language models.
+        candidates = [_shift(scores, labels)] if scores.shape[:2] == labels.shape else []
+    elif scores.shape[:-1] == labels.shape:
+        candidates = [Predictions("classes", scores.movedim(-1, 1), labels)]
+        if labels.dim() == 1 or type(outputs).__module__.startswith("transformers."):
+            return candidates[0]
+        candidates.append(_shift(scores, labels))
+    return next((each for each in candidates if _has_loss(each, find_field(outputs, "loss"))), None)
+
+
+def _shift(scores: Tensor, labels: Tensor) -> Predictions:
+    return Predictions("classes", scores[:, -labels.shape[1] : -1].movedim(-1, 1), labels[:, 1:])
+
+
+def _has_loss(predictions: Predictions, loss: object) -> bool:
+    rows = predictions.flatten()
+    scores = rows.scores.float()
+    if rows.kind != "classes":
+        compute = functional.mse_loss if rows.kind == "numbers" else functional.binary_cross_entropy_with_logits
+        expected = compute(scores, rows.labels.float())
+    elif ((rows.labels < 0) | (rows.labels >= scores.shape[1])).any():
+        return False
+    else:
+        expected = functional.cross_entropy(scores, rows.labels)
+    tolerance = max(1e-5, 4 * torch.finfo(rows.scores.dtype).eps)
+    return isinstance(loss, Tensor) and torch.allclose(loss.float().mean(), expected, tolerance, 1e-6, equal_nan=True)
+
+
+def count_correct(objective: Objective, outputs: Any, labels: Labels) -> Tensor:
+    """Return the numbers of correct answers and of all answers in a batch: (2,). Without an accuracy, both are 0."""
+    if objective.correct is not None:
+        right = objective.correct(outputs, unwrap_labels(labels)).double()
+        return torch.stack([right.sum(), torch.ones_like(right).sum()])
+    predictions = None if objective.answers == "numbers" else read_predictions(objective, outputs, labels)
+    if predictions is None or predictions.kind == "numbers":
+        return torch.zeros(2, dtype=torch.float64)
+    known = predictions.known
+    return torch.stack([((predictions.decisions == predictions.targets) & known).sum(), known.sum()]).double()

@@ -1,0 +1,86 @@
+"""Give a loss several examples, even if the model gets them one by one.
+
+A loss that compares examples, such as Cox's or a contrastive one, is 0 or undefined for a single example. The inputs
+may be too large or too different for one batch, so their outputs are joined instead.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from flobc.learning.frameworks.pytorch.batches import EVALUATION_BATCH
+from flobc.learning.frameworks.pytorch.nested_labels import Labels, NestedLabels, combine_tensors, join_batches
+from flobc.learning.frameworks.pytorch.objectives import Measure
+
+Answered = tuple[Any, Labels]
+"""A model's outputs for a batch, and the labels."""
+_ROUNDING = 1e-3
+"""Losses add small constants inside logarithms, so that of a single example is not exactly 0."""
+_JOINED_NUMBERS = 1 << 22
+"""Joined outputs and labels take at most 16 MiB in float32. Those of whole scans would fill the memory."""
+
+
+def join_single_examples(batches: Iterable[Answered], loss: Measure, training_batch: int) -> Iterator[Answered]:
+    """Yield the batches, with consecutive ones of a single row joined to ``training_batch`` rows.
+
+    If that is 1, the loss may be written for one example. Rows are then joined only if it says nothing about any.
+    A short last batch about which it says nothing, such as one without an event, joins the batch before it.
+    """
+    wanted = training_batch if training_batch > 1 else EVALUATION_BATCH
+    for shapes, run in itertools.groupby(batches, lambda batch: list_row_shapes(batch, len(batch[1]))):
+        size = 1 if shapes is None else min(wanted, _JOINED_NUMBERS // max(1, sum(map(math.prod, shapes))))
+        if size > 1:
+            yield from _join_rest(_join_rows(run, loss, training_batch, size), loss)
+        else:
+            yield from run
+
+
+def _join_rows(batches: Iterable[Answered], loss: Measure, training_batch: int, size: int) -> Iterator[Answered]:
+    for count, run in itertools.groupby(batches, lambda batch: len(batch[1])):
+        while rows := list(itertools.islice(run, size if count == 1 else 1)):
+            if len(rows) > 1 and (training_batch > 1 or all(_ignores_outputs(loss, *row) for row in rows)):
+                yield join_batches(rows)
+            else:
+                yield from rows
+
+
+def _join_rest(batches: Iterator[Answered], loss: Measure) -> Iterator[Answered]:
+    held = next(batches)
+    for batch in batches:
+        if len(batch[1]) < len(held[1]) and _ignores_outputs(loss, *batch):
+            held = join_batches([held, batch])
+        else:
+            yield held
+            held = batch
+    yield held
+
+
+def list_row_shapes(value: Any, count: int) -> list[torch.Size] | None:
+    """Return the shape of a row of each tensor, or None unless each has ``count`` rows."""
+    if isinstance(value, NestedLabels):
+        return [] if value.is_listed else list_row_shapes(value.value, count)
+    if isinstance(value, Tensor):
+        return [value.shape[1:]] if (value.shape[:1] or (1,)) == (count,) else None
+    if not isinstance(value, dict | tuple | list):
+        return None
+    parts = list(value.values() if isinstance(value, dict) else value)
+    if all(isinstance(part, str) for part in value) and not isinstance(value, dict):
+        return []
+    shapes = [list_row_shapes(part, count) for part in parts]
+    has_penalty = any(isinstance(part, Tensor) and not part.dim() for part in parts[1:])  # of the whole batch
+    return None if None in shapes or has_penalty else [shape for each in shapes for shape in each or ()]
+
+
+def _ignores_outputs(loss: Measure, outputs: Any, labels: Labels) -> bool:
+    own = loss(outputs, labels)
+    if abs(own) > _ROUNDING:
+        return False
+    # It may also be 0 because the answer is right. Probabilities stay probabilities.
+    other = combine_tensors([outputs], lambda each: (each[0] + 0.9) / 2 if each[0].is_floating_point() else each[0])
+    return torch.allclose(own, loss(other, labels), rtol=0, atol=_ROUNDING, equal_nan=True)

@@ -1,0 +1,263 @@
+"""Train one model locally: forward pass, backward pass, and gradient descent on the flat vector of a replica.
+
+The optimizers here are not the classes of ``torch.optim``. Creating one of those imports torch's compiler, which takes
+three seconds in every process.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import ExitStack, nullcontext
+from itertools import pairwise
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.optim.adam import adam
+from torch.optim.adamw import adamw
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.batches import Batch
+from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.library_losses import GivenLoss, get_given, weigh_batch
+from flobc.learning.frameworks.pytorch.nested_labels import Labels
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.learning.frameworks.pytorch.predictions import count_correct
+from flobc.learning.frameworks.pytorch.single_examples import Answered, join_single_examples
+from flobc.learning.task_api.task import TrainSettings
+from flobc.learning.task_api.train_settings import OWN_OPTIMIZER
+
+Row = tuple[Tensor, ...]
+Keep = Callable[[Any, Labels], None]
+"""A function that gets a model's output for a batch, and the labels."""
+
+
+class Optimizer(ABC):
+    """Updates flat tensors. Each of its ``_rows`` has one of them, its gradient, and the optimizer's state for it."""
+
+    def __init__(self, parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> None:
+        self._settings = settings
+        pairs = zip(parameters, gradients, strict=True)
+        self._rows = [(parameter, gradient, *self._build_state(parameter)) for parameter, gradient in pairs]
+
+    def step(self, unused: Collection[Tensor] = ()) -> None:
+        """Take one step. Like torch, skip weights without a gradient: ``unused`` are their views of the gradients."""
+        skipped = {_locate(each) for each in unused}
+        if skipped:
+            cuts = sorted({end for place in skipped for end in place})
+            self._rows = [part for row in self._rows for part in _split_row(row, cuts)]
+        if rows := [row for row in self._rows if not skipped or _locate(row[1]) not in skipped]:
+            self._update(rows)
+
+    @abstractmethod
+    def _build_state(self, parameter: Tensor) -> Row: ...
+
+    @abstractmethod
+    def _update(self, rows: list[Row]) -> None: ...
+
+
+def _locate(view: Tensor) -> tuple[int, int]:
+    start = int(view.storage_offset())
+    return start, start + view.numel()
+
+
+def _split_row(row: Row, cuts: list[int]) -> Iterable[Row]:
+    """Divide a row at these places of the flat gradient. From then on, each part counts its own steps."""
+    start, stop = _locate(row[1])
+    inner = [cut - start for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, stop)]]
+    if not inner:
+        return [row]
+    places = pairwise([0, *inner, stop - start])
+    return (tuple(each[slice(*place)] if each.dim() else each.clone() for each in row) for place in places)
+
+
+class Sgd(Optimizer):
+    """Stochastic gradient descent with momentum and weight decay, like ``torch.optim.SGD``."""
+
+    def _build_state(self, parameter: Tensor) -> Row:
+        return (torch.zeros_like(parameter),) if self._settings.momentum else ()
+
+    def _update(self, rows: list[Row]) -> None:
+        settings = self._settings
+        for parameter, gradient, *velocity in rows:
+            if settings.weight_decay:
+                gradient.add_(parameter, alpha=settings.weight_decay)
+            direction = gradient
+            if settings.momentum:
+                direction = velocity[0].mul_(settings.momentum).add_(gradient)
+            parameter.add_(direction, alpha=-settings.learning_rate)
+
+
+class Adam(Optimizer):
+    """Adam with the usual constants. It calls the same functions as ``torch.optim.Adam(fused=True)`` and ``AdamW``.
+
+    **Source**: Kingma and Ba 2015, algorithm 1; Loshchilov and Hutter 2019, algorithm 2.
+    """
+
+    def _build_state(self, parameter: Tensor) -> Row:
+        return torch.zeros_like(parameter), torch.zeros_like(parameter), parameter.new_zeros((), dtype=torch.float32)
+
+    def _update(self, rows: list[Row]) -> None:
+        parameters, gradients, first_moments, second_moments, steps = map(list, zip(*rows, strict=True))
+        apply = adamw if self._settings.optimizer == "adamw" else adam
+        apply(
+            parameters,
+            gradients,
+            first_moments,
+            second_moments,
+            [],
+            steps,
+            fused=True,
+            lr=self._settings.learning_rate,
+            beta1=0.9,
+            beta2=0.999,
+            weight_decay=self._settings.weight_decay,
+            eps=1e-8,
+            amsgrad=False,
+            maximize=False,
+        )
+
+
+def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> Optimizer:
+    """Return a new optimizer for tensors and their gradients, which have the same shapes."""
+    if settings.optimizer == OWN_OPTIMIZER:
+        raise UsageError("The task states its own optimizer, but has no loop of its own; choose sgd, adam or adamw.")
+    kind = Sgd if settings.optimizer == "sgd" else Adam
+    return kind(parameters, gradients, settings)
+
+
+class LocalTraining:
+    """Optimizer and loss of one call of ``train``. It changes all weights, or ``only`` those at some coordinates."""
+
+    def __init__(
+        self, replica: FlatModule, objective: Objective, settings: TrainSettings, only: Sequence[slice] | None = None
+    ) -> None:
+        self._replica = replica
+        self._objective = objective
+        self._settings = settings
+        mu = settings.proximal_mu
+        self._weights = replica.trained if only is None else [replica.flat[place] for place in only]
+        self._gradients = replica.gradients if only is None else [replica.gradient[place] for place in only]
+        self._anchors = [parameter.clone() for parameter in self._weights] if mu else []
+        self._optimizer = build_optimizer(self._weights, self._gradients, settings)
+        self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+        self._seen = 0
+        # For plain SGD, no gradient is the same as 0. FedProx's term gives every weight a gradient.
+        skips = not mu and (settings.optimizer != "sgd" or settings.momentum or settings.weight_decay)
+        self._watched = replica.gradient_views if skips else []
+        self._converted = replica.converted if skips else []
+        self._used: set[Tensor] = set()
+
+    def run(self, batches: Iterable[Batch]) -> float:
+        """Take one step for each batch, and return the mean loss of their examples."""
+        with ExitStack() as hooks:
+            # The ``grad`` of these is never None, because it is a view of the flat gradient.
+            for weight in (each for each, _ in self._watched if each.requires_grad):
+                hook = weight.register_post_accumulate_grad_hook(self._used.add)  # type: ignore[no-untyped-call]
+                hooks.enter_context(hook)
+            for batch in batches:
+                self._step(batch)
+        return self._loss.item() / self._seen
+
+    def _step(self, batch: Batch) -> None:
+        """Take one optimizer step."""
+        replica = self._replica
+        settings = self._settings
+        is_split = 0 < settings.micro_batch_size < len(batch)
+        loss = self._accumulate(batch) if is_split else self._differentiate(batch)[0]
+        with torch.no_grad():
+            if settings.clip_norm:
+                self._clip()
+            if settings.proximal_mu:
+                self._add_proximal_gradient()
+            weights = (*self._watched, *self._converted)
+            self._optimizer.step([gradient for weight, *_, gradient in weights if weight not in self._used])
+            self._used.clear()
+            self._loss += loss.double() * len(batch)
+        replica.round_weights()
+        self._seen += len(batch)
+
+    def _differentiate(self, batch: Batch, *, is_part: bool = False) -> tuple[Tensor, float]:
+        """Write the gradient to the replica. Return the loss, and its weight if the batch ``is_part`` of a step."""
+        replica = self._replica
+        with replica.drawing():  # keep this block short, because other trainings that draw random numbers wait for it
+            with self._autocast():
+                outputs = batch.feed(replica.module, self._objective.feeds_labels)
+                loss = self._objective.loss(outputs, batch.labels)
+            if replica.recomputes:
+                replica.differentiate(loss)
+        if not replica.recomputes:
+            replica.differentiate(loss)
+        with torch.no_grad():
+            replica.collect()
+        self._used.update(item.tensor for item in self._converted if item.tensor.grad is not None)
+        return loss.detach(), weigh_batch(self._objective, outputs, batch.labels)[0] if is_part else 1
+
+    def _accumulate(self, batch: Batch) -> Tensor:
+        """Compute a batch's gradient and loss in parts. Each counts by its labels, so a long answer counts more."""
+        gradient = torch.zeros_like(self._replica.gradient)
+        total = torch.zeros_like(self._loss)
+        weights = 0.0
+        for part in _split_batch(batch, self._settings.micro_batch_size):
+            loss, weight = self._differentiate(part, is_part=True)
+            if weight:
+                gradient.add_(self._replica.gradient, alpha=weight)
+                total += loss.double() * weight
+                weights += weight
+        given = get_given(self._objective)
+        divisor = 1 if given.is_sum or given.options.get("reduction") == "sum" else weights or 1
+        torch.div(gradient, divisor, out=self._replica.gradient)
+        return total / divisor
+
+    def _autocast(self) -> Any:
+        if self._settings.autocast == "none":
+            return nullcontext()
+        return torch.autocast(self._replica.flat.device.type, getattr(torch, self._settings.autocast))
+
+    def _clip(self) -> None:
+        """Limit the norm of the gradient to ``clip_norm``, like ``torch.nn.utils.clip_grad_norm_``."""
+        gradient = self._replica.gradient
+        gradient.mul_((self._settings.clip_norm / (gradient.norm() + 1e-6)).clamp(max=1.0))
+
+    def _add_proximal_gradient(self) -> None:
+        mu = self._settings.proximal_mu
+        for parameter, gradient, anchor in zip(self._weights, self._gradients, self._anchors, strict=True):
+            gradient.add_(parameter - anchor, alpha=mu)
+
+
+def _split_batch(batch: Batch, size: int) -> Iterable[Batch]:
+    inputs = batch.inputs.values() if isinstance(batch.inputs, dict) else [batch.inputs]
+    if not all(isinstance(each, Tensor) and each.shape[:1] == (len(batch),) for each in (*inputs, batch.labels)):
+        raise UsageError(
+            "micro_batch_size needs inputs and labels that are tensors with a row for each example; leave it out, or "
+            "accumulate gradients in a training loop of your own."
+        )
+    return batch.split(size)
+
+
+def compute_means(
+    replica: FlatModule, objective: Objective, batches: Iterable[Batch], training_batch: int, keep: Keep | None = None
+) -> tuple[float, float] | None:
+    """Return the mean loss and the accuracy, which is NaN if the task has none. Return None if no label is known.
+
+    ``keep`` also gets the outputs and labels of each batch.
+    """
+    loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+    answers = loss.new_zeros(2)
+    divisor = 0.0
+    answered: Iterable[Answered] = (
+        (part.feed(replica.module, objective.feeds_labels), part.labels) for part in batches
+    )
+    if isinstance(objective.loss, GivenLoss) and objective.loss.answers is None:
+        answered = join_single_examples(answered, objective.loss, training_batch)
+    for outputs, labels in answered:
+        factor, weight = weigh_batch(objective, outputs, labels)
+        if weight:
+            loss += objective.loss(outputs, labels).double() * factor
+            divisor += weight
+        answers += count_correct(objective, outputs, labels).to(answers.device)
+        if keep is not None:
+            keep(outputs, labels)
+    return (loss.item() / divisor, (answers[0] / answers[1]).item()) if divisor else None

@@ -1,0 +1,314 @@
+"""Train or score several copies of a torch model in one pass. Each copy has its own weights and examples.
+
+For a small model, function calls take more time than arithmetic. One pass for eight models needs as many calls as a
+pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights.
+
+Some models cannot be computed like this, for instance because they draw random numbers or branch on values. A trial run
+detects these models, and their copies are computed one by one.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor, nn
+from torch.func import functional_call, vmap
+
+from flobc.learning.frameworks.pytorch.batches import Batch, iterate_orders, load_batch, split_for_evaluation
+from flobc.learning.frameworks.pytorch.determinism import build_generator
+from flobc.learning.frameworks.pytorch.library_losses import weigh_batch
+from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
+from flobc.learning.frameworks.pytorch.objectives import Objective, compute_stack_losses, fits_stack
+from flobc.learning.frameworks.pytorch.predictions import count_correct
+from flobc.learning.frameworks.pytorch.training import Optimizer, build_optimizer
+from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
+
+UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
+"""Errors that torch raises if it cannot compute a model with a stack of weights."""
+_TRIAL_TOLERANCE = 1e-3
+
+# For some operations, such as attention, vmap loops over the models and asks for a bug report. Users never called vmap,
+# and the result is right. A context manager would not do here, because all threads share the filters.
+warnings.filterwarnings("ignore", "There is a performance drop because we have not yet implemented the batching rule")
+
+Loss = Callable[[Tensor, Tensor], Tensor]
+Rows = npt.NDArray[np.int64]
+
+
+@dataclass(frozen=True)
+class Shard:
+    """One model's examples as tensors, their order in each pass, and the lengths of the batches."""
+
+    features: Tensor
+    labels: Tensor
+    orders: list[Tensor]
+    lengths: list[int]
+
+
+class BatchedModel:
+    """Computes several models at once with one module. Each thread has an ensemble of its own.
+
+    **Shapes**: a stack is (M, D), with one vector per row.
+    """
+
+    def __init__(
+        self, module: nn.Module, info: ModelInfo, device: torch.device, input_shape: tuple[int, ...] | None = None
+    ) -> None:
+        self._module = module.to(device)
+        self._info = info
+        self._device = device
+        self._input_shape = input_shape
+
+    def train_many(
+        self,
+        vectors: Sequence[Vector],
+        examples: Sequence[Examples],
+        settings: TrainSettings,
+        seeds: Sequence[int],
+        loss: Loss,
+    ) -> list[TrainResult] | None:
+        """Train each vector on its own examples. Return None if torch cannot compute this model in one pass."""
+        shards = [self._plan(own, settings, seed) for own, seed in zip(examples, seeds, strict=True)]
+        order = sorted(range(len(shards)), key=lambda index: _rank(shards[index], settings), reverse=True)
+        run = BatchedRun(self, loss, self.stack([vectors[index] for index in order]), settings)
+        try:
+            losses = run.run([shards[index] for index in order]).tolist()
+        except UNFIT:
+            return None
+        rows = run.read()
+        results = {at: TrainResult(rows[row].copy(), len(examples[at]), losses[row]) for row, at in enumerate(order)}
+        return [results[index] for index in range(len(order))]
+
+    def evaluate_many(
+        self, vectors: Sequence[Vector], examples: Examples, objective: Objective, training_batch: int
+    ) -> list[Evaluation] | None:
+        """Score each vector, in the same batches as a single model. Return None if that is impossible in one pass."""
+        batches = split_for_evaluation(self._load(examples), self._info.total_size, training_batch)
+        with torch.inference_mode():
+            stack = self.stack(vectors)
+            sums = torch.zeros(len(stack), 4, dtype=torch.float64, device=self._device)
+            try:
+                for batch in batches:
+                    sums += self.evaluate(stack, *_unpack(batch), objective)
+            except UNFIT:
+                return None
+        means = sums[:, ::2] / sums[:, 1::2]
+        return [Evaluation(loss, accuracy, len(examples)) for loss, accuracy in means.tolist()]
+
+    def _load(self, examples: Examples) -> Batch:
+        return load_batch(examples, self._device, self._input_shape)
+
+    def _plan(self, examples: Examples, settings: TrainSettings, seed: int) -> Shard:
+        passes = list(iterate_orders(len(examples), settings, build_generator(seed)))
+        lengths = [length for _, lengths in passes for length in lengths]
+        return Shard(*_unpack(self._load(examples)), [order for order, _ in passes], lengths)
+
+    def stack(self, vectors: Sequence[Vector]) -> Tensor:
+        """Return the vectors as rows of one tensor. **Raises** like ``ModelInfo.require_vector``."""
+        for vector in vectors:
+            self._info.require_vector(vector)
+        return torch.from_numpy(np.stack(vectors)).to(self._device)
+
+    def split(self, stack: Tensor) -> dict[str, Tensor]:
+        """Return each tensor of the model as a view of the stack: (M, ...)."""
+        places = self._info.layout
+        return {tensor.name: stack[:, start:stop].view(len(stack), *tensor.shape) for tensor, start, stop in places}
+
+    def evaluate(self, stack: Tensor, features: Tensor, labels: Tensor, objective: Objective) -> Tensor:
+        """Return each model's summed loss, its divisor, correct answers and all answers on a shared batch: (M, 4)."""
+        self._module.eval()
+        outputs = vmap(lambda weights: functional_call(self._module, weights, (features,)))(self.split(stack))
+        if objective.evaluate_stack is not None and fits_stack(outputs, labels):
+            losses, right = objective.evaluate_stack(outputs.transpose(1, 2).contiguous(), labels)
+            answers = torch.stack([right, torch.ones_like(right)], dim=1) * len(labels)
+        else:
+            losses, answers = vmap(lambda each: (objective.loss(each, labels), count_correct(objective, each, labels)))(
+                outputs
+            )
+        factor, weight = weigh_batch(objective, outputs, labels)
+        total = losses.double() * factor if weight else answers.new_zeros(len(stack))
+        return torch.column_stack([total, torch.full_like(total, weight), answers])
+
+    def compute_gradients(
+        self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, loss: Loss, tensors: Mapping[str, Tensor]
+    ) -> Tensor:
+        """Return the loss of each model on its own batch, (M,). Write the gradients to ``tensors``.
+
+        **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` and ``tensors`` (M, ...).
+        """
+        self._module.train()
+        weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
+        outputs = vmap(lambda own, batch: functional_call(self._module, own, (batch,)))(weights, features)
+        losses = compute_stack_losses(loss, outputs, labels)
+        gradients = torch.autograd.grad(losses.sum(), list(weights.values()), materialize_grads=True)
+        for name, gradient in zip(weights, gradients, strict=True):
+            tensors[name].copy_(gradient)
+        return losses.detach()
+
+    def can_train(self, vector: Vector, examples: Examples, loss: Loss) -> bool:
+        """Return whether one pass over two models gives the same results as two separate passes.
+
+        The answer is always no for models with running statistics, because these do not follow from the weights. It is
+        also no for models that draw random numbers, because each model would need a random sequence of its own.
+        """
+        if any(tensor.kind != "train" for tensor, _, _ in self._info.layout):
+            return False
+        features, labels = _unpack(self._load(examples))
+        stack = self.stack([vector, vector])
+        gradients = torch.zeros_like(stack)
+        try:
+            losses = self.compute_gradients(
+                self.split(stack), _twice(features), _twice(labels), loss, self.split(gradients)
+            )
+        except UNFIT:
+            return False
+        # With the module's own parameters, because a stack knows nothing of hooks on them or of other references.
+        state = self._module.state_dict(keep_vars=True)
+        weights = {name: state[name] for name in self.split(stack)}
+        with torch.no_grad():
+            for name, view in self.split(stack).items():
+                weights[name].copy_(view[0])
+        self._module.zero_grad()
+        alone = loss(self._module(features), labels)
+        alone.backward()  # type: ignore[no-untyped-call]
+        wanted = [each.grad.to_dense() for each in weights.values() if each.grad is not None]
+        if len(wanted) < len(weights):  # a stack would apply weight decay to the unused ones
+            return False
+        pairs = [
+            (losses, alone.detach().expand(2)),
+            (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),
+        ]
+        return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
+
+
+def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
+    """Return features and labels. Only models with a single input are stacked."""
+    assert isinstance(batch.inputs, Tensor)
+    return batch.inputs, require_tensor(batch.labels)
+
+
+def _twice(batch: Tensor) -> Tensor:
+    return batch.expand(2, *batch.shape)
+
+
+class BatchedRun:
+    """Trains a stack of models step by step. In each step, models with equally long batches share a pass.
+
+    The models are ordered by their number of steps, longest first, so that the models still in training are always the
+    first rows. Models with the same number of steps share an optimizer.
+    """
+
+    def __init__(self, ensemble: BatchedModel, loss: Loss, stack: Tensor, settings: TrainSettings) -> None:
+        self._ensemble = ensemble
+        self._loss_function = loss
+        self._settings = settings
+        self._stack = stack
+        self._gradient = torch.zeros_like(stack)
+        self._weights, self._gradients = (ensemble.split(whole) for whole in (self._stack, self._gradient))
+        self._anchors = stack.clone() if settings.proximal_mu else None
+        self._losses = torch.zeros(len(stack), dtype=torch.float64, device=stack.device)
+
+    def run(self, shards: Sequence[Shard]) -> Tensor:
+        """Train each row in place on its shard and return the mean losses: (M,). The longest shard must come first."""
+        optimizers = list(self._build_optimizers(shards))
+        pool = _Pool(shards)
+        for step in range(len(shards[0].lengths)):
+            left, groups = pool.group(step)
+            for rows in groups:
+                self._add_gradients(rows, *pool.gather(rows, step))
+            with torch.no_grad():
+                if self._anchors is not None:
+                    difference = self._stack[:left] - self._anchors[:left]
+                    self._gradient[:left].add_(difference, alpha=self._settings.proximal_mu)
+                for steps, optimizer in optimizers:
+                    if steps > step:
+                        optimizer.step()
+        return self._losses / torch.from_numpy(pool.seen).to(self._losses)
+
+    def read(self) -> Vector:
+        """Return the trained stack: (M, D)."""
+        return self._stack.cpu().numpy()
+
+    def _build_optimizers(self, shards: Sequence[Shard]) -> Iterator[tuple[int, Optimizer]]:
+        row = 0
+        for steps, group in groupby(len(shard.lengths) for shard in shards):
+            stop = row + len(list(group))
+            values, gradients = (whole[row:stop].view(-1) for whole in (self._stack, self._gradient))
+            yield steps, build_optimizer([values], [gradients], self._settings)
+            row = stop
+
+    def _add_gradients(self, rows: Rows, features: Tensor, labels: Tensor) -> None:
+        first = int(rows[0])
+        stop = int(rows[-1]) + 1
+        together = stop - first == len(rows)
+        where = slice(first, stop) if together else torch.from_numpy(rows).to(self._stack.device)
+        weights = {name: tensor[where] for name, tensor in self._weights.items()}
+        if together:
+            gradients = {name: tensor[where] for name, tensor in self._gradients.items()}
+        else:
+            gradients = {name: torch.empty_like(tensor) for name, tensor in weights.items()}
+        losses = self._ensemble.compute_gradients(weights, features, labels, self._loss_function, gradients)
+        if not together:
+            for name, tensor in gradients.items():
+                self._gradients[name][where] = tensor
+        self._losses[where] += losses.double() * labels.shape[1]
+
+
+class _Pool:
+    """The examples of all shards in one tensor, so that one operation selects the batches of many models."""
+
+    def __init__(self, shards: Sequence[Shard]) -> None:
+        steps = np.array([len(shard.lengths) for shard in shards])
+        self._lengths = np.zeros((len(shards), steps.max()), dtype=np.int64)
+        self._lengths[np.arange(steps.max()) < steps[:, None]] = [n for shard in shards for n in shard.lengths]
+        self._left: list[int] = (np.arange(steps.max())[:, None] < steps).sum(1).tolist()
+        self.seen = self._lengths.sum(1)
+        """Number of examples that each model is trained on, repetitions included."""
+        self._starts = (self.seen.cumsum() - self.seen)[:, None] + self._lengths.cumsum(1) - self._lengths
+        # If a shard is not used completely, copy only the examples that are.
+        parts = [
+            _take_used(shard) if seen < len(shard.labels) else shard
+            for shard, seen in zip(shards, self.seen.tolist(), strict=True)
+        ]
+        self._features = torch.cat([part.features for part in parts])
+        self._labels = torch.cat([part.labels for part in parts])
+        counts = np.array([len(part.labels) for part in parts])
+        order = torch.cat([order for part in parts for order in part.orders]).numpy()
+        self._order = order + (counts.cumsum() - counts).repeat(self.seen)
+
+    def group(self, step: int) -> tuple[int, list[Rows]]:
+        """Return how many models are still training, and their rows, grouped by the length of the next batch."""
+        left = self._left[step]
+        lengths = self._lengths[:left, step]
+        return left, [np.flatnonzero(lengths == length) for length in set(lengths.tolist())]
+
+    def gather(self, rows: Rows, step: int) -> tuple[Tensor, Tensor]:
+        """Return the batches of these rows, which are equally long: features (M, B, ...) and labels (M, B, ...)."""
+        shape = len(rows), int(self._lengths[rows[0], step])
+        places = self._starts[rows, step][:, None] + np.arange(shape[1])
+        index = torch.from_numpy(self._order[places.reshape(-1)]).to(self._features.device)
+        features, labels = (whole.index_select(0, index) for whole in (self._features, self._labels))
+        return features.view(*shape, *features.shape[1:]), labels.view(*shape, *labels.shape[1:])
+
+
+def _take_used(shard: Shard) -> Shard:
+    order = torch.cat(shard.orders)
+    index = order.to(shard.features.device)
+    features, labels = (whole.index_select(0, index) for whole in (shard.features, shard.labels))
+    return Shard(features, labels, [torch.arange(len(order))], shard.lengths)
+
+
+def _rank(shard: Shard, settings: TrainSettings) -> tuple[int, list[int]]:
+    """Return the sort key of a row: the number of steps, then the lengths of its batches.
+
+    Rows with equal lengths should be neighbours, because only neighbours share a pass without being copied. With Adam,
+    only the number of steps counts. Adam's kernel rounds the last few numbers of a tensor differently, so the result of
+    a row depends on its position.
+    """
+    return len(shard.lengths), shard.lengths if settings.optimizer == "sgd" else []

@@ -1,0 +1,130 @@
+"""What a launcher starts on each rank: ``entry.py FOLDER SEEDING SCRIPT ARGUMENT...`` runs the script as ``__main__``.
+
+A site's trainer and validator must split its data alike, so the default generators start from a common seed. When the
+training begins, those that the script has not seeded itself become unpredictable again, as they are without FLoBC.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import random
+import runpy
+import shutil
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+import psutil
+
+from flobc.learning.frameworks.script.messages import FOLDER_VARIABLE, LOCK
+
+SEED = 0x5C819707
+"""No script is likely to choose this seed itself."""
+_SEARCHED_STATES = 4096
+"""Enough for a script that has shuffled a million examples."""
+_PROCESS_VARIABLE = "FLOBC_SCRIPT_PROCESS"
+
+Seeding = Literal["common", "by_parameter"]
+"""A run with ``by_parameter`` never trains. Its first weights do not depend on how many random numbers the script has
+drawn for its data, so every site gets the same ones. It also shows which constants are random."""
+
+
+def renew_generators() -> None:
+    """Seed the default generators from the operating system, except those that the script has seeded."""
+    import torch  # noqa: PLC0415 - a node imports this module, and needs no torch
+
+    is_torch_ours = torch.initial_seed() == SEED
+    is_numpy_ours = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED  # type: ignore[attr-defined]
+    if is_torch_ours:
+        torch.seed()
+    if is_numpy_ours:
+        np.random.set_bit_generator(np.random.MT19937())  # type: ignore[attr-defined]
+    if is_python_ours():
+        random.seed()
+
+
+def is_python_ours() -> bool:
+    """Return whether Python's generator still follows from the common seed."""
+    # It does not remember its seed, so look for its state among those that follow from ours.
+    words = random.getstate()[1][:-1]
+    ours = random.Random(SEED)
+    for _ in range(_SEARCHED_STATES):
+        if ours.getstate()[1][:-1] == words:
+            return True
+        ours.getrandbits(32 * len(words))
+    return False
+
+
+def is_launched() -> bool:
+    """Return whether the launcher has started this process, and not the script itself."""
+    return os.environ.get(_PROCESS_VARIABLE) == str(os.getpid())
+
+
+def _seed_generators(seed: int) -> None:
+    import torch  # noqa: PLC0415 - as above
+
+    random.seed(seed)
+    np.random.set_bit_generator(np.random.MT19937(seed))  # type: ignore[attr-defined]
+    torch.manual_seed(seed)
+
+
+def _seed_each_parameter() -> None:
+    import torch  # noqa: PLC0415 - as above
+
+    # A layer registers a parameter before it draws its values. The script's own seed still decides them.
+    torch.nn.modules.module.register_module_parameter_registration_hook(
+        lambda *_: _seed_generators(random.Random(torch.initial_seed()).getrandbits(32))
+    )
+
+
+def _end_with_node(folder: Path) -> None:
+    """End this rank when its node has ended, even by SIGKILL, so that no GPU stays occupied."""
+    try:
+        with (folder / LOCK).open("rb") as lock:
+            fcntl.lockf(lock, fcntl.LOCK_SH)
+    except OSError:  # a rank on another machine need not see the folder; it ends when it loses the first rank
+        return
+    shutil.rmtree(folder, ignore_errors=True)
+    _end()
+
+
+@contextmanager
+def ending_on_error() -> Iterator[None]:
+    """Context manager: print an error and end this rank, so that the script cannot catch it or wait for its threads."""
+    try:
+        yield
+    except Exception:  # the script's own code runs here
+        sys.excepthook(*sys.exc_info())
+        _end()
+
+
+def _end() -> None:
+    for child in psutil.Process().children(recursive=True):
+        with suppress(psutil.Error):
+            child.kill()
+    os._exit(1)
+
+
+def main() -> None:
+    """Run the script that the command line names."""
+    _, folder, seeding, *sys.argv = sys.argv
+    os.environ[FOLDER_VARIABLE] = folder
+    os.environ[_PROCESS_VARIABLE] = str(os.getpid())
+    threading.Thread(target=_end_with_node, args=(Path(folder),), daemon=True).start()
+    sys.path[:] = [str(Path(sys.argv[0]).parent), *(each for each in sys.path if Path(each) != Path(__file__).parent)]
+    if seeding == "common":
+        _seed_generators(SEED)
+    else:
+        _seed_generators(SEED + 1)
+        _seed_each_parameter()
+    with ending_on_error():
+        runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,99 @@
+"""The ``fit`` of Keras with the torch backend. A callback counts its steps."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import keras  # type: ignore[import-untyped]
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.keras_models import list_unseeded, wrap_keras
+from flobc.learning.frameworks.script.batches import count_batch, count_examples
+from flobc.learning.frameworks.script.entry import is_python_ours, renew_generators
+from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.task_api.dataset_seeds import restoring_defaults
+
+_SEED_BITS = 30
+"""The state of a generator of Keras is two int32, which grow with each draw."""
+
+
+def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> Any:
+    """Return the callback with which ``fit`` begins the exchange, for the arguments of ``federate``."""
+    if keras.backend.backend() != "torch":
+        raise UsageError("FLoBC needs the torch backend of Keras; set KERAS_BACKEND=torch.")
+    if isinstance(validation, Iterator):
+        raise UsageError("flobc.federate reads the validation data many times; give it arrays or a dataset.")
+    return _FederationCallback(exchange, _count_training(training), validation)
+
+
+def _has_batches(data: Any) -> bool:
+    """Return whether this is a ``PyDataset`` or a dataset of tf.data, whose length is the number of its batches."""
+    return isinstance(data, keras.utils.PyDataset) or hasattr(data, "element_spec")
+
+
+def _count_training(data: Any) -> int:
+    if _has_batches(data):
+        raise UsageError(
+            f"A {type(data).__name__} counts only its batches; give flobc.federate training=NUMBER of examples."
+        )
+    return count_batch(data) or count_examples(data, "training")  # to Keras, a list holds several inputs
+
+
+def _count_validation(inputs: Any) -> int:
+    if isinstance(inputs, keras.utils.PyDataset):  # older versions cannot iterate over it
+        return sum(count_batch(inputs[index]) for index in range(len(inputs)))
+    if _has_batches(inputs) or hasattr(inputs, "batch_sampler"):
+        return sum(map(count_batch, inputs))
+    return count_batch(inputs) or count_examples(inputs, "validation")
+
+
+class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
+    def __init__(self, exchange: Exchange, examples: int, validation: Any) -> None:
+        super().__init__()
+        self._exchange = exchange
+        self._examples = examples
+        self._validation = validation
+        self._validated = 0
+        self._batches = 0
+        self._first_state: list[Any] | None = None
+
+    def on_train_begin(self, logs: Any = None) -> None:
+        if self.model.steps_per_execution != 1:
+            raise UsageError("FLoBC counts single steps; compile the model without steps_per_execution.")
+        if getattr(self.model.optimizer, "ema_overwrite_frequency", None):
+            raise UsageError("With ema_overwrite_frequency, the optimizer would undo the chain's model; leave it out.")
+        _renew_seeds(self.model)
+        self._exchange.begin(Loop(wrap_keras(self.model), [], self._examples, self._evaluate, self._reset_optimizer))
+
+    def on_train_batch_end(self, batch: int, logs: Any = None) -> None:
+        self._batches += 1
+        if self._batches % (getattr(self.model.optimizer, "gradient_accumulation_steps", None) or 1) == 0:
+            self._exchange.count_step()
+
+    def _evaluate(self) -> tuple[Mapping[str, Any], int, int]:
+        inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(self._validation)
+        figures = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
+        self.model.train()  # fit does this only when an epoch begins
+        self._validated = self._validated or _count_validation(inputs)
+        return figures, self._validated, self._validated
+
+    def _reset_optimizer(self) -> None:
+        # The counter of steps stays, because the schedule follows it.
+        moments = [each for each in getattr(self.model.optimizer, "variables", ()) if each.shape]
+        if self._first_state is None:
+            self._first_state = [each.value.detach().clone() for each in moments]
+        for variable, first in zip(moments, self._first_state, strict=False):
+            variable.assign(first)
+
+
+def _renew_seeds(model: Any) -> None:
+    """Make the generators of Keras unpredictable, if they have drawn their seeds from the common one."""
+    if not is_python_ours():
+        return
+    for variable in list_unseeded(model):
+        variable.assign([secrets.randbits(_SEED_BITS), secrets.randbits(_SEED_BITS)])
+    renew_generators()  # first, because afterwards numpy has forgotten whose seed it has
+    with restoring_defaults():  # only this call drops the global generator, which keras.random uses without a seed
+        keras.utils.set_random_seed(secrets.randbits(_SEED_BITS))

@@ -1,0 +1,92 @@
+"""Lightning's ``Trainer``. A callback counts its steps, and a second ``Trainer`` runs ``validation_step``."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping
+from functools import partial
+from importlib import import_module
+from typing import Any
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation
+from flobc.learning.frameworks.script.exchange import OWN_RANKS, Exchange, Loop
+
+
+def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: Any = None) -> None:
+    """Let ``trainer.fit()`` begin the exchange, with the arguments of ``federate``."""
+    if trainer.world_size > 1 and not trainer.strategy.cluster_environment.creates_processes_externally:
+        raise UsageError(OWN_RANKS)
+    is_old = any(kind.__module__.startswith("pytorch_lightning") for kind in type(trainer).__mro__)
+    lightning = import_module("pytorch_lightning" if is_old else "lightning.pytorch")
+    hooks = _Hooks(exchange, lightning.__name__, training, validation)
+    trainer.callbacks.append(
+        lightning.callbacks.LambdaCallback(on_train_start=hooks.begin, on_train_batch_end=hooks.count)
+    )
+
+
+class _Hooks:
+    """The functions of the callback."""
+
+    def __init__(self, exchange: Exchange, package: str, training: Any, validation: Any) -> None:
+        self._exchange = exchange
+        self._package = package
+        self._training = training
+        self._validation = validation
+        self._step = 0
+
+    def begin(self, trainer: Any, module: Any) -> None:
+        loader = trainer.val_dataloaders if self._validation is None else self._validation
+        if loader is None:
+            raise UsageError("Validators need data to score on; give flobc.federate validation=LOADER.")
+        examples = count_examples(trainer.train_dataloader if self._training is None else self._training, "training")
+        self._step = trainer.global_step
+        evaluate = partial(_validate, import_module(self._package), trainer, loader)
+        self._exchange.begin(Loop(trainer.model, trainer.optimizers, examples, evaluate))
+
+    def count(self, trainer: Any, *_: Any) -> None:
+        if trainer.global_step != self._step:  # otherwise it only accumulates gradients
+            self._step = trainer.global_step
+            self._exchange.count_step()
+
+
+def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, Any], int, int]:
+    """Run the module's validation on this rank. A ``Trainer`` cannot validate on request while it fits."""
+
+    class InPlace(lightning.strategies.SingleDeviceStrategy):  # type: ignore[misc]
+        def teardown(self) -> None:
+            """Leave the weights on their device."""
+
+    device = trainer.strategy.root_device
+    environment = import_module(f"{lightning.__name__}.plugins.environments").LightningEnvironment()
+    sizes: list[int] = []
+
+    def count(_trainer: Any, _module: Any, batch: Any, *_: Any) -> None:
+        sizes.append(count_batch(batch) or 1)
+
+    validator = lightning.Trainer(
+        accelerator=device.type,
+        devices=1,
+        strategy=InPlace(device),
+        precision=trainer.precision,
+        callbacks=[lightning.callbacks.LambdaCallback(on_validation_batch_start=count)],
+        plugins=[environment],
+        limit_val_batches=trainer.limit_val_batches or 1.0,
+        inference_mode=False,  # tensors that the module keeps must remain fit for training
+        logger=False,
+        enable_checkpointing=False,
+        enable_progress_bar=False,
+    )
+    data = _without_setup(trainer.datamodule or lightning.LightningDataModule())
+    data.val_dataloader = lambda: loader
+    results = validator.validate(_without_setup(trainer.lightning_module), datamodule=data, verbose=False)
+    examples = count_validation(loader, sum(sizes))
+    return {name: value for result in results for name, value in result.items()}, sum(sizes), examples
+
+
+def _without_setup(hooks: Any) -> Any:
+    """Return a shallow copy that is not set up again, which could split the data anew or build other layers."""
+    shallow = copy.copy(hooks)
+    for name in ("prepare_data", "setup", "configure_model", "teardown"):
+        setattr(shallow, name, lambda *_, **__: None)
+    return shallow

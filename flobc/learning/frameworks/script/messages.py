@@ -1,0 +1,89 @@
+"""What a node and the first rank of its script tell each other, through files in a private folder.
+
+Files also reach a job of a batch system on another machine, and need no port or password. The two sides take turns. A
+message is written last and renamed into place, so the weights that belong to it are complete.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Literal, TypeVar
+
+from pydantic import BaseModel, ConfigDict
+
+from flobc.learning.task_api.task import TensorInfo
+from flobc.protocol.chain_metric import ChainMetric
+
+FOLDER_VARIABLE = "FLOBC_SCRIPT_FOLDER"
+LOCK = "lock"
+"""The node holds a lock on this file as long as it needs the script."""
+VECTOR = "vector"
+"""The model in float32. A training overwrites it with its result."""
+EXPORT = "export"
+MODEL_FILE = "model.safetensors"
+
+
+class Message(BaseModel):
+    """A message is a file with the name of its class."""
+
+    model_config = ConfigDict(frozen=True, ser_json_bytes="hex", val_json_bytes="hex", ser_json_inf_nan="constants")
+
+    def send(self, folder: Path) -> None:
+        """Write the message."""
+        partial = folder / f"{type(self).__name__}.part"
+        partial.write_text(self.model_dump_json(), encoding="utf-8")
+        partial.rename(partial.with_suffix(""))
+
+
+class Description(Message):
+    """What a script says first. ``VECTOR`` then holds its own first model.
+
+    Attributes:
+        tensors: Those of ``ModelInfo``.
+        embeddings: Those of ``ModelInfo``.
+        files: Those of ``ModelInfo``.
+        constants: The digest of each number or array that the model holds, but its export would lack.
+        examples: The number of training examples.
+        metric: The metric that the script names, if any.
+        warnings: Sentences for the node's user.
+    """
+
+    tensors: tuple[TensorInfo, ...]
+    embeddings: tuple[str, ...]
+    files: tuple[tuple[str, bytes], ...]
+    constants: dict[str, str]
+    examples: int
+    metric: ChainMetric | None
+    warnings: tuple[str, ...]
+
+
+class Request(Message):
+    """What the script does next with the model in ``VECTOR``. ``reference`` trains with a new optimizer state."""
+
+    action: Literal["train", "reference", "evaluate", "save_file", "save_folder"]
+    steps: int = 0
+
+
+class Reply(Message):
+    """The end of a request. An evaluation has ``figures``, with ``loss``, and the number of its ``examples``."""
+
+    figures: dict[str, float] = {}
+    examples: int = 0
+
+
+M = TypeVar("M", bound=Message)
+
+
+def receive(kind: type[M], folder: Path) -> M | None:
+    """Return and remove the message of this kind, or return None if there is none."""
+    # A listing, because a network file system remembers for some time that a name was missing.
+    if (path := folder / kind.__name__) not in folder.iterdir():
+        return None
+    message = kind.model_validate_json(path.read_bytes())
+    path.unlink()
+    return message
+
+
+def choose_pause_s(waited_s: float) -> float:
+    """Return the time until the next look for a message. Polling adds a twentieth to a wait, and at most 0.1 s."""
+    return min(0.1, 0.001 + waited_s / 20)

@@ -1,0 +1,219 @@
+"""Starts a script with the site's launcher, exchanges messages with it, and says why it ended."""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import math
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+import numpy as np
+import psutil
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.frameworks.script import entry
+from flobc.learning.frameworks.script.messages import LOCK, VECTOR, M, Reply, Request, choose_pause_s, receive
+from flobc.learning.task_api.task import Vector
+
+_KEPT_LINES = 2000
+"""Enough for the tracebacks of eight ranks, and what led to them."""
+_LONGEST_LINE = 2000
+_STOP_S = 5.0
+"""A launcher gets this long to stop its ranks, which may be on other machines."""
+_SILENT_S = 300.0
+"""A start or a round of a large model may take so long. After that, the script may hang or wait for a machine."""
+_HUNG_S = 1800.0
+"""The time after which gloo too gives up a collective."""
+_HUNG_FACTOR = 20
+"""A script hangs only if it is also silent this many times longer than its slowest answer to such a request took."""
+_ERROR = re.compile(r"(?P<rank>\[rank\d+\]: )?(?P<text>[\w.]*(Error|Exception|\.py: error): .+)")
+_OF_LAUNCHER = re.compile(r"ChildFailedError|CalledProcessError|SignalException")
+_SIGNAL = re.compile(r"Signal \d+ \((SIG(?!TERM|ABRT)\w+)\) received")
+"""How torchrun reports a killed rank. The two other signals are mostly a consequence of that."""
+
+logger = logging.getLogger("flobc.script")
+
+
+class ScriptEndedError(DataError):
+    """A script has ended, although its node still needed it."""
+
+
+class _Output:
+    """A script's last lines, and the time of the newest."""
+
+    def __init__(self) -> None:
+        self.lines: deque[str] = deque(maxlen=_KEPT_LINES)
+        self.newest_s = -math.inf
+
+    def forward(self, output: IO[str], name: str) -> None:
+        with output:
+            while read := output.readline(_LONGEST_LINE):
+                if line := read.rstrip():
+                    self.lines.append(line)
+                    self.newest_s = time.monotonic()
+                    logger.info("%s: %s", name, line)
+
+
+class ScriptProcess:
+    """One run of a script, with all its ranks. It ends with this object or this process.
+
+    ``name`` is for messages. The script's output becomes records of the log. While an answer is overdue, ``delay``
+    has a sentence about it. **Raises** UsageError.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        launcher: Sequence[str],
+        script: Sequence[str],
+        environment: Mapping[str, str],
+        seeding: entry.Seeding,
+    ) -> None:
+        self._name = name
+        self._patience_s = _SILENT_S
+        self._slowest_s: dict[str, float] = {}
+        self.delay = ""
+        self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
+        self._output = _Output()
+        lock = (self.folder / LOCK).open("wb")
+        fcntl.lockf(lock, fcntl.LOCK_EX)  # unlike flock, a fork of this process does not inherit it
+        try:
+            self._launcher = subprocess.Popen(
+                [*launcher, entry.__file__, str(self.folder), seeding, *script],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                cwd=_choose_directory(self.folder),
+                env=environment,
+                encoding="utf-8",
+                errors="replace",
+                start_new_session=True,  # Ctrl-C is for the node, which may still finish its round
+            )
+        except OSError as error:
+            lock.close()
+            shutil.rmtree(self.folder)
+            raise UsageError(
+                f"The launcher {launcher[0]} cannot be started ({error.strerror}); correct FLOBC_LAUNCHER."
+            ) from error
+        self._reader = threading.Thread(target=self._output.forward, args=(self._launcher.stdout, name), daemon=True)
+        self._reader.start()
+        self.close = weakref.finalize(self, _stop, os.getpid(), self._launcher, lock, self.folder)
+
+    def ask(self, request: Request, vector: Vector) -> Reply:
+        """Hand a model of shape (D,) to the script, and wait for its reply. **Raises** ScriptEndedError."""
+        vector.tofile(self.folder / VECTOR)
+        request.send(self.folder)
+        cause = f"its loop ended before the federated optimizer had taken the round's {request.steps} steps"
+        slowest_s = self._slowest_s.get(request.action)
+        # The first answer has no limit, because nothing says how long it should take.
+        limit_s = math.inf if slowest_s is None else max(_HUNG_S, _HUNG_FACTOR * slowest_s)
+        started_s = time.monotonic()
+        reply = self.wait_for(Reply, f"{cause}, so it may need more epochs", limit_s)
+        self._slowest_s[request.action] = max(slowest_s or 0, time.monotonic() - started_s)
+        return reply
+
+    def read_vector(self) -> Vector:
+        """Return the model that belongs to the script's last message. **Shapes**: (D,)."""
+        return np.fromfile(self.folder / VECTOR, np.float32)
+
+    def wait_for(self, kind: type[M], if_finished: str, limit_s: float = math.inf) -> M:
+        """Return the next message. A script that prints nothing for ``limit_s`` meanwhile is ended.
+
+        **Raises** ScriptEndedError, with ``if_finished`` as the cause of a regular end.
+        """
+        started_s = time.monotonic()
+        while self._launcher.poll() is None:
+            with suppress(FileNotFoundError):  # another thread has closed this object
+                if (message := receive(kind, self.folder)) is not None:
+                    self.delay = ""
+                    return message
+            if time.monotonic() - max(started_s, self._output.newest_s) > limit_s:
+                raise self._end(lambda _: f"FLoBC ended it, because it hung for {limit_s:.0f} s without any output")
+            waited_s = time.monotonic() - started_s
+            if waited_s > self._patience_s:
+                self._report_delay(waited_s)
+            time.sleep(choose_pause_s(waited_s))
+        code = self._launcher.returncode
+        raise self._end(lambda lines: find_cause(lines, code) if code else if_finished)
+
+    def _report_delay(self, waited_s: float) -> None:
+        self._patience_s *= 2  # so a script that is merely slow soon causes no more warnings
+        self.delay = f"{self._name} has not answered for more than {waited_s:.0f} s; see its output in the log."
+        logger.warning("%s It last said: %s", self.delay, self._output.lines[-1] if self._output.lines else "nothing")
+
+    def _end(self, explain: Callable[[Sequence[str]], str]) -> DataError:
+        """End all ranks, and return an error with the cause that ``explain`` finds in their output."""
+        self.delay = ""
+        if not self.close.alive:
+            return DataError(f"{self._name} was stopped.")
+        self.close()
+        self._reader.join(_STOP_S)
+        lines = list(self._output.lines)
+        with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="flobc-", suffix=".log", delete=False) as log:
+            log.writelines(f"{line}\n" for line in lines)
+        cause = explain(lines)
+        is_refused = any(f"flobc.errors.UsageError: {cause}" in line for line in lines)  # a new start would hide it
+        return (DataError if is_refused else ScriptEndedError)(
+            f"{self._name} has stopped ({cause}); its log is {log.name}."
+        )
+
+
+def find_cause(lines: Sequence[str], code: int) -> str:
+    """Return why a launcher failed: the signal of a rank, or the last error of the rank that failed first.
+
+    >>> find_cause(["[rank1]: KeyError: 'age'", "[rank0]: RuntimeError: Connection closed by peer"], 1)
+    "KeyError: 'age'"
+    """
+    if code < 0:
+        return f"it was killed by {signal.Signals(-code).name}"
+    if killed := next(filter(None, map(_SIGNAL.search, lines)), None):
+        return f"a rank was killed by {killed[1]}"
+    errors = [match for line in lines if (match := _ERROR.match(line)) and not _OF_LAUNCHER.search(line)]
+    if not errors:
+        return f"exit status {code}" + "".join(f", after: {line}" for line in lines[-1:])
+    last = [match for match in errors if match["rank"] == errors[0]["rank"]][-1]
+    return re.sub(r"^flobc\.errors\.\w+: ", "", last["text"]).rstrip(".")
+
+
+def _choose_directory(folder: Path) -> Path:
+    """Return the working directory. In an image or a study, it is read-only, but scripts write checkpoints there."""
+    here = Path.cwd()
+    if os.access(here, os.W_OK):
+        return here
+    (work := folder / "work").mkdir()
+    for path in here.iterdir():
+        (work / path.name).symlink_to(path)
+    return work
+
+
+def _stop(owner: int, launcher: subprocess.Popen[str], lock: IO[bytes], folder: Path) -> None:
+    if os.getpid() != owner:
+        return
+    ranks = []
+    if launcher.poll() is None:
+        with suppress(psutil.Error):
+            ranks = psutil.Process(launcher.pid).children(recursive=True)  # torchrun gives each a session of its own
+        launcher.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            launcher.wait(_STOP_S)
+    with suppress(OSError):
+        os.killpg(launcher.pid, signal.SIGKILL)
+    for rank in ranks:
+        with suppress(psutil.Error):
+            rank.kill()
+    launcher.wait()
+    lock.close()
+    shutil.rmtree(folder, ignore_errors=True)

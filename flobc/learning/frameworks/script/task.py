@@ -1,0 +1,402 @@
+"""The task ``script:FILE ARGUMENT...``. Each trainer and each validator has its own run of the script.
+
+**Theory of operation.** An example of this task stands for a node. The first call for a node starts its script, which
+then keeps running, so optimizer, schedule and the place in the data continue from round to round. If a script stops
+or hangs, it is started again and the call is repeated. If it stops again before it has answered, the call fails.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import math
+import os
+import re
+import shlex
+import shutil
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from flobc.errors import DataError, NotFoundError, UsageError
+from flobc.learning.frameworks.pytorch.device import list_device_variables
+from flobc.learning.frameworks.script.entry import Seeding
+from flobc.learning.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
+from flobc.learning.frameworks.script.process import ScriptEndedError, ScriptProcess
+from flobc.learning.task_api.capabilities import REHEARSAL_MOVE, Suggestions
+from flobc.learning.task_api.model_files import describe_other_file, find_other_file
+from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
+from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
+from flobc.learning.user_code.importing import collect
+from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.protocol.genesis import ModelSpec
+
+logger = logging.getLogger(__name__)
+
+_ROLES = ("trainer", "validator")
+_STEPS = 20
+"""Few enough for a short script to last several rounds, and enough that an update is no plain gradient."""
+_NO_LOOP = "it ended before a loop that was given to flobc.federate began"
+_PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
+_NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
+_ONE_RANK = {"RANK": "0", "LOCAL_RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "localhost", "MASTER_PORT": "0"}
+"""With these, a script that was written for torchrun also runs without it, for example to export a model."""
+
+
+@dataclass(eq=False)
+class _Node:
+    """A trainer or validator. ``problem`` says why its script stopped, until it answers again."""
+
+    role: str
+    index: int
+    lock: threading.RLock = field(default_factory=threading.RLock)
+    process: ScriptProcess | None = None
+    examples: int = 0
+    newest_round: int = 0
+    problem: str = ""
+    evaluated: tuple[bytes, Reply] | None = None
+
+
+class ScriptTask:
+    """A script that calls ``flobc.federate``, with its arguments (`flobc docs scripts`). **Raises** UsageError."""
+
+    default_settings = TrainSettings(OWN_OPTIMIZER, steps=_STEPS)
+    has_own_loop = True
+
+    def __init__(self, script: Path, arguments: Sequence[str]) -> None:
+        if not script.is_file():
+            raise UsageError(f"There is no script {script.absolute()}; check the path.")
+        self.name = script.name
+        self._script = script.absolute()
+        self._arguments = arguments
+        self._code = b"\n".join(collect(self._script.parent, [self._script]).read_files().values())
+        if not re.search(rb"\bfederate\b", self._code):  # it would train to its end before anybody noticed
+            raise UsageError(f"{script} does not call flobc.federate; add this before its loop (`flobc docs scripts`).")
+        self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
+        self._source = DataSource()
+        self._count = 1
+        self._has_all_nodes = False
+        self._nodes: dict[tuple[str, int], _Node] = {}
+        self._own = ("validator", 0)
+        self._description: Description | None = None
+        self._first: Vector | None = None
+        self._by_parameter: tuple[Description, Vector] | None = None
+        self._warned: set[str] = set()
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return few nodes, because each is a process with its own model. Of the training, only ``steps`` applies."""
+        unread = dict.fromkeys(list_train_settings(self.default_settings).keys() - {"steps"}, "the script decides that")
+        del unread["validation_examples"]
+        unread["epochs"] = "a script's round is measured in --steps of its optimizer"
+        unread["device"] = "the script and FLOBC_LAUNCHER choose the devices"
+        for name in ("dp_epsilon", "dp_noise_multiplier"):
+            unread[name] = "FLoBC cannot add differential privacy to a script's own loop"
+        return Suggestions({"trainers": 2, "validators": 2, "server_optimizer": "none"}, unread)
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """What the figures mean, and a warning if the trainers cannot have different data."""
+        notes = ["a script has no separate test set, so the test figures are of all sites' validation data"]
+        notes.append("a validator takes only a few of the script's steps for each model (--validation-examples)")
+        knows_index = "{index}" in f"{self._launcher} {self._arguments}" or b"FLOBC_SCRIPT_INDEX" in self._code
+        if self._count > 1 and not knows_index:
+            notes.append(
+                "all trainers read the same data; to give each its own, put {index} into the script's arguments"
+            )
+        return notes
+
+    def describe_with(self, source: DataSource) -> None:
+        """Set the data, without which a script cannot start."""
+        self._source = source
+
+    def load(self, source: DataSource) -> Splits:
+        """Return the nodes of a single site."""
+        return self.load_partitions(source, 1)
+
+    def load_partitions(self, source: DataSource, partitions: int) -> Splits:
+        """Return an example for each trainer and validator. Scripts that ran on other data are stopped."""
+        self.stop_processes()
+        self._source = source
+        self._count = partitions
+        self._description = self._by_parameter = None
+        numbers = range(partitions)
+        train, validation = (Examples(np.array([(role, n) for n in numbers]), np.array(numbers)) for role in (0, 1))
+        return Splits(train, validation, validation)
+
+    def assign_node(self, role: str, index: int, launcher: str) -> None:
+        """Let the script of this node describe the model too, so that the process starts no other."""
+        self._own = (role, index % self._count)
+        self._launcher = launcher
+
+    def assign_all_nodes(self) -> None:
+        """Let the chain begin with the script's own first weights, because no other site has to compute them."""
+        self._has_all_nodes = True
+
+    def list_stopped(self) -> Sequence[str]:
+        """Return why scripts have stopped, and which are overdue, as long as they have not answered again."""
+        nodes = list(self._nodes.values())
+        delays = [node.process.delay for node in nodes if node.process is not None]
+        return list(filter(None, [*(node.problem for node in nodes), *delays]))
+
+    def stop_processes(self) -> None:
+        """Stop all scripts."""
+        nodes, self._nodes = self._nodes, {}
+        for node in nodes.values():
+            if node.process is not None:
+                node.process.close()
+
+    def model_info(self) -> ModelInfo:
+        """Return the tensors that the script has when its loop begins. **Raises** DataError if it stops before."""
+        description = self._describe()
+        return ModelInfo(description.tensors, description.embeddings, files=description.files)
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return the weights with which the script begins its loop. **Shapes**: (D,).
+
+        Unless this process has all nodes, sites with other data must be able to compute the same weights.
+        """
+        if self._has_all_nodes:
+            return self._read_first().copy()
+        return self._seed_by_parameter()[1].copy()
+
+    def _read_first(self) -> Vector:
+        self._describe()
+        assert self._first is not None
+        return self._first
+
+    def _seed_by_parameter(self) -> tuple[Description, Vector]:
+        if self._by_parameter is None:
+            self.stop_processes()  # a device may have no room for a second model
+            with closing(self._launch(_Node(*self._own), "by_parameter")) as process:
+                self._by_parameter = process.wait_for(Description, _NO_LOOP), process.read_vector()
+        return self._by_parameter
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Export a model with moved weights, and warn of random constants that no file holds. **Raises** UsageError."""
+        first = self._read_first()
+        noise = REHEARSAL_MOVE * np.random.default_rng(0).random(len(first), np.float32)
+        with tempfile.TemporaryDirectory() as folder:
+            self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
+        ours = self._describe().constants
+        if ours and (names := _list_differences(ours, self._seed_by_parameter()[0].constants)):
+            logger.warning(
+                "An export of %s will be incomplete, and sites may compute with different models, because these are "
+                "random: %s. Keep them in the state dict with register_buffer.",
+                *(self.name, ", ".join(names[:4])),
+            )
+
+    def get_chain_metric(self) -> ChainMetric | None:
+        """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""
+        metric = self._describe().metric
+        figures = self._evaluate(self._get_node(*self._own), self._read_first()).figures
+        if metric is not None and metric.name not in figures:
+            raise UsageError(f"{self.name} names the metric {metric.name}, but measures only {', '.join(figures)}.")
+        return metric or (ACCURACY if ACCURACY.name in figures else None)
+
+    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Let a node's script take its next steps from ``vector``, of shape (D,). **Raises** DataError, UsageError."""
+        if settings.steps is None:
+            raise UsageError(f"FLoBC does not know the epochs of {self.name}; give the length of a round as --steps.")
+        node = self._find_node(examples)
+        is_trainer = node.role == "trainer"
+        if is_trainer and not node.newest_round and settings.round > settings.first_round:
+            logger.warning(
+                "%s begins in round %d, with a new optimizer and schedule unless it resumes from its own checkpoint.",
+                self._name_node(node),
+                settings.round,
+            )
+        node.newest_round = settings.round
+        request = Request(action="train" if is_trainer else "reference", steps=settings.steps)
+        with node.lock:
+            if is_trainer and settings.round < node.newest_round:  # it would only use up the script's schedule
+                raise NotFoundError(f"Round {settings.round} has ended while {self.name} was busy.")
+            with self._asking(node, request, vector) as (process, _):
+                return TrainResult(process.read_vector(), node.examples, math.nan)
+
+    def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
+        """Score ``vector``, of shape (D,), on a script's validation data. **Raises** DataError."""
+        return self.evaluate_with_metric(vector, examples, ACCURACY.name)[0]
+
+    def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
+        """Return the result of ``evaluate``, and the figure ``name``. Sites count by their examples."""
+        # Never in a trainer's script, whose callbacks would notice it.
+        indices = (self._find_node(examples[row : row + 1]).index for row in range(len(examples)))
+        replies = [self._evaluate(self._get_node("validator", index), vector) for index in indices]
+        counts = [reply.examples for reply in replies]
+        table = [[reply.figures.get(each, math.nan) for each in ("loss", ACCURACY.name, name)] for reply in replies]
+        loss, accuracy, metric = np.average(table, axis=0, weights=counts).tolist()
+        return Evaluation(loss, accuracy, sum(counts)), metric
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return the loss and the chain's metric of ``vector``, of shape (D,)."""
+        name = (self._describe().metric or ACCURACY).name
+        evaluation, metric = self.evaluate_with_metric(vector, examples, name)
+        return {"loss": evaluation.loss} | ({} if math.isnan(metric) else {name: metric})
+
+    def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
+        """Return the model's state dict. The module itself exists only in the script's process."""
+        from safetensors.torch import load  # noqa: PLC0415 - loads torch
+
+        return load(self.encode_model(vector, model))
+
+    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
+        """Return the model's state dict as a safetensors file."""
+        contents: bytes = self._save(
+            Request(action="save_file"), vector, model, lambda out: (out / MODEL_FILE).read_bytes()
+        )
+        return contents
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write the model in the format of its library."""
+        request = Request(action="save_folder")
+        self._save(request, vector, model, lambda out: shutil.copytree(out, directory, dirs_exist_ok=True))
+        if (name := find_other_file(directory, model)) is not None:
+            raise UsageError(describe_other_file(name))
+
+    def _save(self, request: Request, vector: Vector, model: ModelSpec, take: Callable[[Path], Any]) -> Any:
+        if name := _find_difference(build_model_spec(self.model_info(), model.chunk_size).tensors, model.tensors):
+            raise UsageError(f"The tensor {name} of {self.name} differs from the chain's; use the chain's model.")
+        with self._asking(self._get_node(*self._own), request, vector) as (process, _):
+            try:
+                return take(process.folder / EXPORT)
+            finally:
+                shutil.rmtree(process.folder / EXPORT)
+
+    def _evaluate(self, node: _Node, vector: Vector) -> Reply:
+        digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
+        with node.lock:
+            if node.evaluated is None or node.evaluated[0] != digest:  # a run tests what validators have just scored
+                with self._asking(node, Request(action="evaluate"), vector) as (_, reply):
+                    node.evaluated = (digest, reply)
+            return node.evaluated[1]
+
+    def _describe(self) -> Description:
+        if self._description is None:
+            node = self._get_node(*self._own)
+            with node.lock:
+                self._open(node)
+        assert self._description is not None
+        return self._description
+
+    def _find_node(self, examples: Examples) -> _Node:
+        row = np.asarray(examples.features).ravel().tolist()
+        if len(row) != 2 or row[0] not in (0, 1) or examples.labels.tolist() != row[1:]:
+            raise UsageError(
+                f"{self.name} reads its data itself, so FLoBC cannot change it; attack its updates instead."
+            )
+        return self._get_node(_ROLES[int(row[0])], int(row[1]))
+
+    def _get_node(self, role: str, index: int) -> _Node:
+        return self._nodes.setdefault((role, index), _Node(role, index))
+
+    def _name_node(self, node: _Node) -> str:
+        return f"{self.name} of {node.role} {node.index}"
+
+    @contextmanager
+    def _asking(self, node: _Node, request: Request, vector: Vector) -> Iterator[tuple[ScriptProcess, Reply]]:
+        """Context manager: yield a script with its reply. No other thread uses the script meanwhile."""
+        self.model_info().require_vector(vector)
+        with node.lock:
+            process = self._open(node)
+            try:
+                reply = process.ask(request, vector)
+            except ScriptEndedError as error:
+                node.problem = str(error)
+                logger.warning("%s It starts again, with the chain's model.", error)
+                process = self._open(node)
+                reply = process.ask(request, vector)
+            node.problem = ""
+            yield process, reply
+
+    def _open(self, node: _Node) -> ScriptProcess:
+        """Return a node's script, and start it if it does not run. **Raises** DataError, UsageError."""
+        if node.process is not None and node.process.close.alive:
+            return node.process
+        if node not in list(self._nodes.values()):  # this call was waiting when the task was closed
+            raise DataError(f"{self._name_node(node)} was stopped.")
+        process = node.process = self._launch(node, "common")
+        description = process.wait_for(Description, _NO_LOOP)
+        node.examples = description.examples
+        for sentence in description.warnings:
+            self._warn_once(sentence)
+        if self._description is None:
+            self._first = process.read_vector()
+            self._description = description
+        try:
+            self._compare(node, description, self._description)
+        except UsageError:
+            process.close()
+            raise
+        return process
+
+    def _compare(self, node: _Node, its: Description, first: Description) -> None:
+        """Check that a node's script has built the model of the first script. **Raises** UsageError."""
+        if name := _find_difference(its.tensors, first.tensors):
+            raise UsageError(
+                f"The tensor {name} in {self._name_node(node)} has another shape, type or frozen value than in the "
+                "chain's model; build the same model for all data."
+            )
+        if names := _list_differences(dict(its.files), dict(first.files)):
+            raise UsageError(
+                f"The file {names[0]} of {self._name_node(node)} differs from that of the chain's model; use the same "
+                "tokenizer, chat template and adapter configuration for all data."
+            )
+        if names := _list_differences(its.constants, first.constants):
+            self._warn_once(
+                f"The copies of {self.name} have different values in {', '.join(names[:4])}, which no export holds. If "
+                "the outputs depend on them, each site computes another model; keep them in the state dict with "
+                "register_buffer."
+            )
+
+    def _warn_once(self, sentence: str) -> None:
+        if sentence not in self._warned:
+            self._warned.add(sentence)
+            logger.warning("%s", sentence)
+
+    def _launch(self, node: _Node, seeding: Seeding) -> ScriptProcess:
+        values = {
+            "data": str((self._source.directory or Path()).absolute()),
+            "index": str(node.index),
+            "count": str(self._count),
+            "role": node.role,
+            "seed": str(self._source.seed % 2**31),  # every library accepts so many bits
+        }
+
+        def fill(words: Sequence[str]) -> list[str]:
+            return [_PLACEHOLDER.sub(lambda match: values[match[1]], word) for word in words]
+
+        try:
+            launcher = shlex.split(self._launcher)
+        except ValueError as error:
+            raise UsageError(f"The launcher {self._launcher!r} is no command ({error}); correct it.") from error
+        environment = {
+            "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
+            "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator
+            **(_ONE_RANK if not launcher and _NEEDS_RANKS.search(self._code) else {}),
+            # A node's own variables hold passwords, and trackers of experiments upload all variables.
+            **{name: value for name, value in os.environ.items() if not name.startswith("FLOBC_")},
+            **{f"FLOBC_SCRIPT_{name.upper()}": value for name, value in values.items()},
+            **list_device_variables(),
+            "PATH": os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
+            "PYTHONUNBUFFERED": "1",
+        }
+        script = [str(self._script), *fill(self._arguments)]
+        return ScriptProcess(self._name_node(node), fill(launcher) or [sys.executable], script, environment, seeding)
+
+
+def _find_difference(ours: Sequence[Any], theirs: Sequence[Any]) -> str | None:
+    """Return the name of the first tensor in which two models differ."""
+    return next((str((one or other).name) for one, other in zip_longest(ours, theirs) if one != other), None)
+
+
+def _list_differences(ours: Mapping[str, object], theirs: Mapping[str, object]) -> list[str]:
+    return [name for name in {**ours, **theirs} if ours.get(name) != theirs.get(name)]

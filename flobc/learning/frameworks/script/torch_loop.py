@@ -1,0 +1,85 @@
+"""A loop that a person wrote with torch: alone, with DDP or FSDP2, or with accelerate. A hook counts its steps."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation, move_batch
+from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.frameworks.script.overwrites import unwrap_optimizer
+from flobc.learning.frameworks.script.weights import unwrap
+
+
+def join(
+    exchange: Exchange,
+    model: nn.Module,
+    *,
+    optimizer: Any,
+    training: Any,
+    validation: Any,
+    loss: Callable[[Any, Any], Tensor] | None = None,
+    evaluate: Callable[[Any], Any] | None = None,
+    tokenizer: Any = None,
+) -> None:
+    """Begin the exchange at once, with the arguments of ``federate``. **Raises** UsageError."""
+    stepping = unwrap_optimizer(optimizer)
+    if not isinstance(stepping, torch.optim.Optimizer):
+        raise UsageError("flobc.federate needs one optimizer of torch; of several, give the one that steps last.")
+    if isinstance(validation, Iterator | tuple | torch.utils.data.Dataset):
+        raise UsageError("flobc.federate reads the validation batches many times; give it a DataLoader or a list.")
+    if isinstance(training, list):
+        raise UsageError("A list may hold batches or examples; give flobc.federate training=NUMBER of examples.")
+    if loss is not None and evaluate is not None:
+        raise UsageError("flobc.federate got both loss and evaluate; give only one.")
+    # Without DDP, whose forward pass would wait for a rank that has fewer batches.
+    measure = evaluate or partial(_measure_batch, unwrap(model), loss)
+    stepping.register_step_post_hook(lambda *_: exchange.count_step())
+    examples = count_examples(training, "training")
+    exchange.begin(Loop(model, [stepping], examples, partial(_evaluate, measure, validation), tokenizer=tokenizer))
+
+
+def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, float], int, int]:
+    sums: dict[str, float] = defaultdict(float)
+    seen = 0
+    for batch in batches:
+        result = measure(batch)
+        figures = dict(result) if isinstance(result, Mapping) else {"loss": result}
+        size = int(figures.pop("examples", count_batch(batch) or 1))
+        for name, value in figures.items():
+            sums[name] += size * float(value)
+        seen += size
+    examples = count_validation(batches, seen) if hasattr(batches, "batch_sampler") else seen
+    return {name: total / seen for name, total in sums.items()}, seen, examples
+
+
+def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, batch: Any) -> dict[str, Tensor]:
+    """Return the loss of a batch, and its accuracy if each example has one class."""
+    batch = move_batch(batch, next(model.parameters()).device)
+    value = None
+    labels: Any
+    if loss is None and isinstance(batch, Mapping):
+        outputs, labels = model(**batch), batch.get("labels")
+        value = outputs.get("loss") if isinstance(outputs, Mapping) else None
+    elif loss is not None and isinstance(batch, list) and len(batch) > 1:
+        outputs, labels = model(*batch[:-1]), batch[-1]
+        value = loss(outputs, labels)
+        if getattr(loss, "reduction", None) == "sum":
+            value = value / count_batch(batch)
+    if value is None:
+        raise UsageError(
+            "FLoBC cannot compute the loss of a validation batch. For pairs of inputs and labels, give flobc.federate "
+            "loss=FUNCTION; for other batches, evaluate=FUNCTION (`flobc docs scripts`)."
+        )
+    figures = {"loss": value.mean()}
+    scores: Any = outputs.get("logits") if isinstance(outputs, Mapping) else outputs
+    is_flat = isinstance(scores, Tensor) and isinstance(labels, Tensor) and (scores.dim(), labels.dim()) == (2, 1)
+    if is_flat and scores.shape[1] > 1 and not labels.is_floating_point():
+        figures["accuracy"] = (scores.argmax(1) == labels.to(scores.device))[labels >= 0].float().mean()
+    return figures

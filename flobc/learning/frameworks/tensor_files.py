@@ -1,0 +1,178 @@
+"""Compare the safetensors files of a model's folder with a certified model, without torch (CHAIN-38).
+
+**Theory of operation.** Every tensor is reduced to the digest of its dtype, shape and values. Its name in the file
+says which tensor of the chain it must equal. Names are matched by fixed rules, because a table in the manifest would
+let a forger exchange two tensors. The chain does not know a tied tensor's second name, or the names of older
+checkpoints that transformers writes. Such a tensor must equal some tensor of the chain, and is reported.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from safetensors import SafetensorError, safe_open
+
+from flobc.errors import DataError
+from flobc.learning.data.task_uri import ENCODING
+from flobc.learning.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX, list_model_files
+from flobc.learning.task_api.task import Vector, compute_tensor_digest
+from flobc.protocol.genesis import ModelSpec, place_tensors
+
+WEIGHTS = re.compile(r"(adapter_model|(base/)?model(-\d+-of-\d+)?)\.safetensors")
+"""The names of the files from which libraries load tensors."""
+_ADAPTER = "adapter_model.safetensors"
+_LOADABLE = re.compile(
+    r"(?is).*\.(safetensors|bin|pth?|ckpt|pkl|npz|h5|msgpack|gguf|onnx|tflite|jinja)|(.*/)?(additional_)?chat_template.*"
+)
+"""Weights of any usual format, and chat templates."""
+_PIECE_BYTES = 1 << 20
+_WRAPPERS = {"base_layer", "default", "modules_to_save", "original_module", "timm_model"}
+"""Parts that peft and transformers add to names in memory, and leave out in files."""
+_REPLACED = ".original_module."
+"""Marks the unused original of a layer of which peft trains a copy."""
+_DTYPES = {
+    "BOOL": "bool",
+    "BF16": "bfloat16",
+    "C64": "complex64",
+    "F8_E4M3": "float8_e4m3fn",
+    "F8_E5M2": "float8_e5m2",
+    **{f"F{bits}": f"float{bits}" for bits in (16, 32, 64)},
+    **{f"I{bits}": f"int{bits}" for bits in (8, 16, 32, 64)},
+    **{f"U{bits}": f"uint{bits}" for bits in (8, 16, 32, 64)},
+}
+
+
+@dataclass(frozen=True)
+class TensorReport:
+    """How many tensors were ``checked``, those that match only ``by_value``, and the ``absent`` frozen ones."""
+
+    checked: int
+    by_value: tuple[str, ...]
+    absent: tuple[str, ...]
+
+
+def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorReport:
+    """Check that the folder has all of ``vector``, and no tensor that the chain does not certify.
+
+    **Shapes**: (D,). **Raises** DataError that names the first wrong or missing tensor, or a file
+    that libraries could load in place of a certified one.
+    """
+    _require_no_other_files(folder, spec)
+    index = _TensorIndex(spec, vector)
+    found: dict[str, set[str]] = defaultdict(set)
+    may_rename = any(folder.glob("*config.json"))  # only libraries do
+    by_value = []
+    checked = 0
+    for file, name, digest in _read_digests(folder):
+        named = index.find_named(name, file)
+        equal = index.by_digest[digest]
+        matches = named & equal if named else equal
+        if not matches:
+            raise DataError(f"the tensor {name!r} in {file} is not that of the chain's model")
+        if not named:
+            by_value.append(name)
+        if named or may_rename:
+            found[file] |= matches
+        checked += 1
+    anywhere = set().union(*found.values())
+    for tensor, _, _ in place_tensors(spec.tensors):
+        is_of_adapter = "default" in tensor.name.split(".") and (folder / ADAPTER_CONFIG).exists()
+        if tensor.name not in (found[_ADAPTER] if is_of_adapter else anywhere):
+            raise DataError(f"the trained tensor {tensor.name!r} is missing in the files")
+    has_base = any(names for file, names in found.items() if file.startswith("model"))
+    if (folder / "config.json").exists() and not has_base:  # transformers would take the folder for the base
+        raise DataError("the file 'config.json' has no certified weights of a base model beside it")
+    used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
+    absent = tuple(name for name in used if name not in anywhere and not name.startswith(FILE_PREFIX))
+    return TensorReport(checked, tuple(sorted(by_value)), absent)
+
+
+def _require_no_other_files(folder: Path, spec: ModelSpec) -> None:
+    certified = list_model_files(spec)
+    has_adapter = any("default" in tensor.name.split(".") for tensor in spec.tensors) or ADAPTER_CONFIG in certified
+    for name in sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()):
+        is_compared = WEIGHTS.fullmatch(name) and (has_adapter or name.startswith("model"))
+        if _LOADABLE.fullmatch(name) and not (is_compared or name in certified or name.startswith((".", "study/"))):
+            raise DataError(f"the chain's model has no file {name!r}")
+    for place in (folder, folder / "base"):
+        if _read_field(place / "config.json", "transformers_weights"):
+            raise DataError("the file 'config.json' names weights of its own")
+        shards = {path.name for path in place.glob("model-*") if WEIGHTS.fullmatch(path.name)}
+        named = _read_field(place / "model.safetensors.index.json", "weight_map") or {}
+        if not isinstance(named, dict) or set(map(str, named.values())) != shards:
+            raise DataError("the file 'model.safetensors.index.json' does not name exactly the model's files")
+        if shards and (place / "model.safetensors").exists():
+            raise DataError(f"the file 'model.safetensors' would be loaded in place of {min(shards)!r}")
+
+
+def _read_field(path: Path, name: str) -> Any:
+    try:
+        return json.loads(path.read_bytes()).get(name) if path.is_file() else None
+    except (ValueError, AttributeError, RecursionError) as error:
+        raise DataError(f"{path.name} is damaged ({error})") from error
+
+
+class _TensorIndex:
+    """The names of a certified model's tensors, by digest and by their names in files."""
+
+    def __init__(self, spec: ModelSpec, vector: Vector) -> None:
+        self.by_digest: dict[bytes, set[str]] = defaultdict(set)
+        self._by_name: dict[str, set[str]] = defaultdict(set)
+        for tensor in spec.tensors:
+            self._by_name[_strip_wrappers(tensor.name)].add(tensor.name)
+            if tensor.kind == "frozen":
+                self.by_digest[tensor.digest].add(tensor.name)
+        for tensor, start, stop in place_tensors(spec.tensors):
+            for dtype in {tensor.dtype, "float32"}:  # an export without the task does not round
+                digest = compute_tensor_digest(dtype, tensor.shape, _round(vector[start:stop], dtype))
+                self.by_digest[digest].add(tensor.name)
+
+    def find_named(self, name: str, file: str) -> set[str]:
+        """Return the chain's tensors for which a name in a file may stand."""
+        names = self._by_name[_strip_wrappers(name)]
+        if name in names:
+            return {name}
+        return {each for each in names if file != _ADAPTER or _REPLACED not in each}
+
+
+def _strip_wrappers(name: str) -> str:
+    return ".".join(part for part in name.removeprefix("base_model.model.").split(".") if part not in _WRAPPERS)
+
+
+def _round(values: Vector, dtype: str) -> bytes:
+    """Return the little-endian elements that torch stores for these values in a tensor of ``dtype``."""
+    if dtype == "bfloat16":  # numpy lacks it: the upper half of a float32, rounded to the nearest even
+        bits = values.view(np.uint32)
+        return ((bits + 0x7FFF + ((bits >> 16) & 1)) >> 16).astype("<u2").tobytes()
+    is_converted = dtype in _DTYPES.values() and not dtype.startswith(("complex", "float8"))
+    return values.astype(np.dtype(dtype if is_converted else "float32").newbyteorder("<")).tobytes()
+
+
+def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
+    """Yield the file, the name and the digest of each tensor."""
+    files = (path.relative_to(folder).as_posix() for path in folder.rglob("*.safetensors"))
+    for file in sorted(filter(WEIGHTS.fullmatch, files)):
+        # The library validates the header, but it returns only whole tensors, and none of bfloat16 without torch.
+        try:
+            with safe_open(folder / file, "np") as opened:
+                names = sorted(opened.keys())
+        except SafetensorError as error:
+            raise DataError(f"{file} is damaged ({error})") from error
+        with (folder / file).open("rb") as stream:
+            header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
+            begin = stream.tell()
+            for name in names:
+                tensor = header[name]
+                dtype = _DTYPES.get(tensor["dtype"], tensor["dtype"])
+                shape = (*tensor["shape"], 2) if dtype == "complex64" else tuple(tensor["shape"])
+                start, stop = tensor["data_offsets"]
+                stream.seek(begin + start)
+                pieces = (stream.read(min(_PIECE_BYTES, stop - at)) for at in range(start, stop, _PIECE_BYTES))
+                yield file, name, compute_tensor_digest(dtype, shape, pieces)

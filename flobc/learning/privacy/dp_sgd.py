@@ -1,0 +1,141 @@
+"""Take a step of gradient descent that hides every single example (PRIV-12 to PRIV-14).
+
+**Theory of operation.** A private update is the noisy sum of the gradients of all examples. Each gradient is rounded
+to whole numbers and shortened to a fixed length. So no example changes the sum by more than that length, and normal
+noise in proportion to it hides each example. Everything that is computed from the noisy sum reveals nothing more.
+
+Gradients and noise are whole numbers, and their sum is exact. Sums of floats would be rounded in a way that depends on
+the examples, and the last digits of the result would reveal more than the noise hides (Mironov 2012).
+
+The noise is normal and then rounded. Rounding the noise gives the same result as rounding the noisy sum, because the
+sum is a whole number. So the accountant's formula for normal noise is exact
+(:mod:`~flobc.learning.privacy.accountant`).
+
+**Source**: Abadi et al. 2016, algorithm 1, with all examples in each step.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from math import sqrt
+
+import numpy as np
+
+from flobc.errors import UsageError
+from flobc.learning.task_api.capabilities import GradientTask, has_capability
+from flobc.learning.task_api.task import Examples, Task, Vector
+from flobc.numerics.numba_support import Float32s, Int64s, kernel
+
+STEPS = 1 << 20
+"""The largest norm of an example's gradient, in whole numbers. With more steps, rounding changes the gradient less."""
+_EXAMPLES_PER_NOISE = 17
+"""Fitted to the best learning rates of simulated trainings (ADR 25)."""
+
+
+@dataclass(frozen=True)
+class Mechanism:
+    """How updates are made private.
+
+    ``clip``: largest norm of an example's gradient. ``noise``: standard deviation of the noise, relative to ``clip``.
+    ``trainers``: number of trainers whose noise is averaged in a round.
+    """
+
+    clip: float
+    noise: float
+    trainers: int = 1
+
+    def count_least(self, size: int) -> float:
+        """Return how many examples a trainer of a model with ``size`` parameters needs for a full step (PRIV-12)."""
+        return _EXAMPLES_PER_NOISE * self.noise * sqrt(sqrt(size)) / sqrt(self.trainers)
+
+
+def require_gradients(task: Task) -> None:
+    """Check with a few examples that ``task`` can train with differential privacy. **Raises** UsageError if not."""
+    mixing = next((tensor.name for tensor in task.model_info().tensors if tensor.kind in ("buffer", "variance")), None)
+    if mixing is not None:
+        raise UsageError(
+            f"{task.name} cannot train with differential privacy, because the tensor {mixing} is a statistic of all "
+            "examples together. Use GroupNorm instead of BatchNorm, or flobc.freeze_statistics for a pretrained model."
+        )
+    get_gradient_task(task).require_gradients()
+
+
+def get_gradient_task(task: Task) -> GradientTask:
+    """Return ``task`` with its methods for differential privacy. **Raises** UsageError if it has none."""
+    if not has_capability(task, GradientTask):
+        raise UsageError(
+            f"{task.name} cannot train with differential privacy, because it does not compute the gradients of single "
+            "examples. Give it the methods of flobc.GradientTask."
+        )
+    return task
+
+
+def train_privately(
+    task: Task, vector: Vector, examples: Examples, learning_rate: float, mechanism: Mechanism, secret: bytes
+) -> Vector:
+    """Return ``vector`` after one step along the noisy mean gradient of all examples.
+
+    ``task`` must have passed :func:`require_gradients`, which takes too long to repeat for each update.
+
+    Gradients are divided by ``clip``, so the best learning rate hardly depends on it (De et al. 2022, section 3). With
+    few examples, the step is shorter than the learning rate says, because most of it would be noise.
+
+    The noise follows from ``secret`` and the gradients. So a trainer can repeat an update after a crash, but noise is
+    never used for two different sums, whose difference would reveal the examples. **Shapes**: (D,).
+    """
+    total = np.zeros(len(vector), np.int64)
+    for gradients in get_gradient_task(task).iterate_gradients(vector, examples):
+        add_clipped(np.ascontiguousarray(gradients), STEPS / mechanism.clip, total)
+    total += draw_noise(hashlib.sha256(secret + total.tobytes()).digest(), len(total), mechanism.noise * STEPS)
+    factor = learning_rate / STEPS / max(len(examples), mechanism.count_least(len(vector)))
+    return (vector - factor * total).astype(np.float32)
+
+
+@kernel
+def add_clipped(gradients: Float32s, scale: float, total: Int64s) -> None:
+    """Multiply each gradient by ``scale``, round it, shorten it to the norm ``STEPS``, and add it to ``total``.
+
+    Gradients that are not finite are left out. The trainer must publish an update even then, because its absence would
+    reveal that there is such an example. **Shapes**: gradients (N, D), total (D,).
+    """
+    for row in range(gradients.shape[0]):
+        squares = 0.0
+        for index in range(gradients.shape[1]):
+            squares += np.float64(gradients[row, index]) ** 2
+        norm = np.sqrt(squares) * scale
+        if not np.isfinite(norm):
+            continue
+        factor = scale if norm <= STEPS else scale * (STEPS / norm)
+        length = np.int64(0)
+        for index in range(gradients.shape[1]):
+            number = np.int64(np.rint(np.float64(gradients[row, index]) * factor))
+            length += number * number
+        # Rounding can make a gradient too long again. The following division uses whole numbers only.
+        root = np.int64(np.ceil(np.sqrt(np.float64(length))))
+        for index in range(gradients.shape[1]):
+            number = np.int64(np.rint(np.float64(gradients[row, index]) * factor))
+            if root > STEPS:
+                number = number * STEPS // root if number >= 0 else -(-number * STEPS // root)
+            total[index] += number
+
+
+def draw_noise(key: bytes, size: int, deviation: float) -> Int64s:
+    """Return ``size`` normal numbers with this standard deviation, rounded to whole numbers.
+
+    They are computed from the output of a cryptographic hash. An attacker who knows all examples but one could
+    recognise the numbers of an ordinary random generator. ``key`` is secret and has 32 bytes.
+
+    **Source**: Box and Muller 1958.
+    """
+    pairs = -(-size // 2)
+    stream = hashlib.shake_256(key).digest(16 * pairs)
+    first, second = np.frombuffer(stream, "<u8").astype(np.float64).reshape(2, pairs) * 2.0**-64
+    # Half a step avoids the logarithm of 0, and ends the noise at sqrt(130 ln 2) = 9.49 standard deviations. A pair of
+    # true normal numbers lies further out with probability 2^-65. So for n numbers in all rounds, the cut adds at most
+    # (1 + e^epsilon) * n * 2^-66 to delta. For a million parameters and 1,000 rounds, this is 5e-11 at epsilon 1 and
+    # 4e-8 at epsilon 8, which does not show in a delta of 1e-5.
+    radius = np.sqrt(-2 * np.log(first + 2.0**-65))
+    angle = 2 * np.pi * second
+    normal = np.concatenate([radius * np.cos(angle), radius * np.sin(angle)])[:size]
+    return np.rint(deviation * normal).astype(np.int64)

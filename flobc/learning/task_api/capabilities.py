@@ -1,0 +1,401 @@
+"""What a task can do besides the members of :class:`~flobc.learning.task_api.task.Task`. Each capability is a Protocol.
+
+**Theory of operation.** A task has a capability if it has all members of its Protocol; it need not inherit from it.
+``has_capability`` is the only way in which FLoBC asks for one. A task with only some of the members has a mistake,
+such as a misspelt method, so it is refused when it is loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import UsageError
+from flobc.learning.task_api.task import (
+    DataSource,
+    Evaluation,
+    Examples,
+    Features,
+    Splits,
+    TrainResult,
+    TrainSettings,
+    Vector,
+)
+from flobc.protocol.chain_metric import ChainMetric
+from flobc.protocol.genesis import ModelSpec
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeIs
+
+
+@dataclass(frozen=True)
+class Suggestions:
+    """The settings that suit a task. They replace the preset's values, and the user's values replace them.
+
+    Args:
+        values: Parameters as keywords of ``run``, such as ``{"participation": "50%"}``. A ``preset`` among them applies
+            if the user names none. The presets that repeat a published method keep their own rules. A ``schedule``
+            applies to runs and studies, whose last round is known.
+        unread: The parameters that the task ignores, each with the reason. A value for one of them is refused.
+        without_privacy: Further ``values`` for the task's own training, which differential privacy replaces.
+
+    Examples:
+        >>> from flobc import Suggestions
+        >>> Suggestions({"server_optimizer": "none"}, unread={"batch_size": "each step uses all examples"}).values
+        {'server_optimizer': 'none'}
+    """
+
+    values: Mapping[str, Any] = field(default_factory=dict)
+    unread: Mapping[str, str] = field(default_factory=dict)
+    without_privacy: Mapping[str, Any] = field(default_factory=dict)
+
+
+class SuggestingTask(Protocol):
+    """A task that knows which settings of a chain suit it."""
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return the settings for a chain with so many trainers. No data has been loaded yet."""
+
+
+class LoopDeclaringTask(Protocol):
+    """A task that says whether it trains with the optimizer of its ``TrainSettings``. The default codec follows."""
+
+    @property
+    def has_own_loop(self) -> bool:
+        """Whether the task may use any optimizer. FLoBC assumes this of a task without this capability."""
+
+
+class DataDependentTask(Protocol):
+    """A task whose model can only be described with examples."""
+
+    def describe_with(self, source: DataSource) -> None:
+        """Set the data source. This is called before ``model_info``, which may need some examples."""
+
+
+class PartitionedTask(Protocol):
+    """A task whose data is already divided, so FLoBC must not divide it."""
+
+    def load_partitions(self, source: DataSource, partitions: int) -> Splits:
+        """Return one example per partition in ``train`` and ``validation``; ``test`` may have any examples.
+
+        Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn. An update's
+        weight follows the number of examples in its ``TrainResult``.
+        """
+
+
+class ProcessTask(Protocol):
+    """A partitioned task that keeps a process running for each node, as a script does.
+
+    Its ``train`` is no pure function: each call with a trainer's shard continues that trainer's loop.
+    """
+
+    def assign_node(self, role: str, index: int, launcher: str) -> None:
+        """Say which ``trainer`` or ``validator`` a service is, and with which command its site starts processes."""
+
+    def assign_all_nodes(self) -> None:
+        """Say that this process runs all nodes. Otherwise ``initial_vector`` must not depend on a site's data."""
+
+    def list_stopped(self) -> Sequence[str]:
+        """Return a sentence for each process that has lately stopped or is silent. This must not wait for any."""
+
+    def stop_processes(self) -> None:
+        """Stop all processes. A later call starts them again."""
+
+
+class NotingTask(Protocol):
+    """A task that tells people how it understood their data or program."""
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """Sentences to show before the training. The data was loaded before."""
+
+
+class ExplainedTask(Protocol):
+    """A task that decides itself how to read its data, and says so."""
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """How the inputs and outputs of the model are encoded, as JSON data. An exported model includes it."""
+
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of ``get_encoding``, instead of deriving one from the data. Call this first."""
+
+
+class BatchedTask(Protocol):
+    """A task that can train or score several models at once.
+
+    Except for rounding, the results equal those of ``train`` and ``evaluate``.
+    """
+
+    def prefers_many(self, examples: Examples) -> bool:
+        """Return whether it is faster to compute several models at once than one by one, for examples like these."""
+
+    def train_many(
+        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+    ) -> list[TrainResult]:
+        """Train each vector on its own shard, with its own seed."""
+
+    def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector on the same examples."""
+
+
+class SerialTask(Protocol):
+    """A task that may serve only one call at a time, because the code behind it needs that.
+
+    ``flobc run`` then computes in one process per core instead of in threads.
+    """
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether calls wait for each other."""
+
+
+class GradientTask(Protocol):
+    """A task that can train with differential privacy."""
+
+    def require_gradients(self) -> None:
+        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
+
+    def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
+        """Yield the gradient of each example's loss, in parts of one or more examples.
+
+        A gradient must depend on no other example, and gradients of equal examples must be equal. **Shapes**: (N, D).
+        """
+
+
+class StatefulTask(Protocol):
+    """A task whose trainers keep a state that they never publish, such as a personal head or an optimizer.
+
+    The trainer reads the state when it starts a training, and stores the new one just before it publishes the update.
+    Both happen on its loop, never on a worker. So the stored states do not depend on the speed of threads.
+    """
+
+    def train_with_state(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
+    ) -> tuple[TrainResult, bytes]:
+        """Train like ``train``, and also return the new state. At first, ``state`` is empty."""
+
+
+class StateDeclaringTask(Protocol):
+    """A task that has ``train_with_state``, but needs it only for some models."""
+
+    @property
+    def keeps_state(self) -> bool:
+        """Whether trainers keep a state. If not, they call ``train``, and several may share a pass."""
+
+
+class RoundTestingTask(Protocol):
+    """A task whose test depends on the round, or on the states of its trainers."""
+
+    def measure_round(
+        self, vector: Vector, examples: Examples, height: int, states: Sequence[bytes]
+    ) -> dict[str, float]:
+        """Return the same as ``measure``. ``states`` has each trainer's state after the round, by its number."""
+
+
+class FeedbackTask(Protocol):
+    """A stateful task whose training may depend on the evaluations of earlier rounds, as a learning rate may.
+
+    When a block is certified, a run in one process lets the task evaluate its model, and stores the results before any
+    trainer gets this model. ``feedback`` holds those of the rounds 1, 2 and so on; a round without results has no
+    bytes. No service has the data of all trainers, so services call ``train_with_state``, as the first round does.
+    """
+
+    def get_feedback_receiver(self) -> str | None:
+        """Return what uses the results, for messages to people, or None if the task needs no results."""
+
+    def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
+        """Evaluate the model of the round after those in ``feedback``, with each trainer's state. **Shapes**: (D,)."""
+
+    def train_with_feedback(
+        self,
+        vector: Vector,
+        examples: Examples,
+        settings: TrainSettings,
+        seed: int,
+        state: bytes,
+        *,
+        feedback: Sequence[bytes],
+    ) -> tuple[TrainResult, bytes]:
+        """Train like ``train_with_state``, with the results of the earlier rounds."""
+
+
+class JudgingTask(Protocol):
+    """A task that can score a model without its running statistics.
+
+    Only ``--scoring alone`` compares models by this score. What blocks state, and the test accuracy, always come from
+    ``evaluate``.
+    """
+
+    def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector by its learnt parameters, independently of its running statistics."""
+
+
+class MeasuringTask(Protocol):
+    """A task with its own metrics on the test set. They do not affect the chain."""
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return ``loss`` and the metrics by name, the most important metric first."""
+
+
+class ChainMetricTask(Protocol):
+    """A task that chooses the metric which blocks state. For other tasks, it is the accuracy of ``evaluate``."""
+
+    def get_chain_metric(self) -> ChainMetric | None:
+        """Return the metric for a new genesis, or None if there is only the loss. Its maker may have no data."""
+
+    def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
+        """Return the result of ``evaluate``, and the metric that the genesis names. **Shapes**: ``vector`` (D,).
+
+        The metric is NaN if the examples do not define it. After a UsageError, a validator reports only the loss.
+        """
+
+
+@dataclass(frozen=True, eq=False)
+class Outcomes:
+    """What a model predicts for each example, and what was observed.
+
+    Args:
+        kind: ``classes``, ``number`` or ``survival``.
+        predicted: A logit for each class, (N, C); a number, (N,); or the logarithm of a relative hazard, (N,).
+        observed: Class numbers, (N,); numbers, (N,); or the time and then 1 for an event or 0 if censored, (N, 2).
+
+    Examples:
+        >>> import numpy as np
+        >>> from flobc import Outcomes
+        >>> Outcomes("classes", np.log([[0.9, 0.1], [0.3, 0.7]]), np.array([0, 1])).predicted.shape
+        (2, 2)
+    """
+
+    kind: Literal["classes", "number", "survival"]
+    predicted: npt.NDArray[Any]
+    observed: npt.NDArray[Any]
+
+
+class PredictingTask(Protocol):
+    """A task whose results page has discrimination and calibration. For other tasks, it has only their own metric."""
+
+    def predict_outcomes(self, vector: Vector, examples: Examples) -> Outcomes | None:
+        """Return the predictions in the order of the examples, or None unless each has exactly one known outcome."""
+
+
+class SegmentingTask(Protocol):
+    """A task whose predicted masks a report can show."""
+
+    def segment(self, vector: Vector, examples: Examples) -> npt.NDArray[np.uint8] | None:
+        """Return the first example's grey image, true mask and predicted mask, or None if the model predicts no masks.
+
+        Masks hold class numbers, with 0 for the background. **Shapes**: ``vector`` (D,); returns (3, H, W).
+        """
+
+
+class AdvisingTask(Protocol):
+    """A task that notices when a trained model is of little use, whatever its metrics say."""
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
+
+        ``is_private``: whether the model was trained with differential privacy.
+        """
+
+
+@dataclass(frozen=True)
+class Trigger:
+    """A mark with which a backdoor may make a classifier choose a certain class (`flobc docs backdoors`).
+
+    **Source**: BadNets, Gu, Dolan-Gavitt and Garg (arXiv 1708.06733).
+
+    Args:
+        name: A short name for messages. Each trigger needs another one.
+        mark: Gets a copy of some examples' features, of shape (N, ...), and returns them with the mark.
+        target: The number of the class that the backdoor would choose.
+
+    Examples:
+        >>> from flobc import Trigger
+        >>> def whiten_corner(images):
+        ...     images[..., -2:, -2:] = 1.0
+        ...     return images
+        >>> triggers = [Trigger(f"corner to {target}", whiten_corner, target) for target in range(10)]
+    """
+
+    name: str
+    mark: Callable[[Any], Features]
+    target: int
+
+
+class TriggerTask(Protocol):
+    """A task whose validators test the chain's models for backdoors. The results do not affect the chain."""
+
+    def load_triggers(self, source: DataSource) -> Sequence[Trigger]:
+        """Return the triggers that this validator knows, or none.
+
+        All members have the task's code. To keep a trigger private, read it from a file in ``source.directory``.
+        """
+
+
+class ExportableTask(Protocol):
+    """A task that can restore its model as an object of the model's library, and export it.
+
+    ``model`` describes the chain's model. All methods raise UsageError if this task's model has other tensors.
+    """
+
+    def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
+        """Return the library's own object, such as a ``torch.nn.Module``, ready to predict."""
+
+    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
+        """Return a safetensors file with all tensors, which the model's library can load."""
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a folder that the model's library can load."""
+
+
+REHEARSAL_MOVE = 0.05
+"""A new adapter has no effect, so a rehearsal moves the weights about as far as a fine-tuning does."""
+
+
+class RehearsingTask(Protocol):
+    """A task that tries its export before a chain is created, and before a site consents to a study."""
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Check that a trained model could be exported and loaded with the same outputs. **Raises** UsageError.
+
+        ``build_task`` can be pickled, and imports the task in another process. It is None for a task without a file.
+        """
+
+
+CAPABILITIES: Mapping[type, tuple[str, ...]] = {
+    kind: tuple(name for name in vars(kind) if not name.startswith("_"))
+    for kind in tuple(globals().values())
+    if isinstance(kind, type) and Protocol in kind.__bases__
+}
+"""Every Protocol of this module, with the names of its members."""
+
+Capability = TypeVar("Capability")
+
+
+def has_capability(task: object, kind: type[Capability]) -> TypeIs[Capability]:
+    """Return whether ``task`` has all members of the Protocol ``kind``.
+
+    **Raises** UsageError if it has only some of them.
+    """
+    members = CAPABILITIES[kind]
+    # The class is asked first, because asking the object would compute its properties.
+    missing = [name for name in members if not (hasattr(type(task), name) or hasattr(task, name))]
+    if len(missing) in (0, len(members)):
+        return not missing
+    present = " and ".join(name for name in members if name not in missing)
+    raise UsageError(
+        f"The task {getattr(task, 'name', '')} has {present}, but lacks {' and '.join(missing)}; give it all members "
+        f"of flobc.{kind.__name__}, or none."
+    )
+
+
+def validate_capabilities(task: object) -> None:
+    """Check that a task has each capability completely or not at all. **Raises** UsageError."""
+    found = [kind for kind in CAPABILITIES if has_capability(task, kind)]
+    if FeedbackTask in found and StatefulTask not in found:
+        raise UsageError(f"The task {getattr(task, 'name', '')} computes feedback, but lacks train_with_state; add it.")

@@ -1,0 +1,150 @@
+"""Read the items of another library's dataset, and tell their inputs from their label. This imports no such library."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Protocol
+
+from flobc.errors import DataError, describe_origin
+
+logger = logging.getLogger(__name__)
+
+_METADATA = re.compile(r"__.*|.*_(meta_dict|transforms)|foreground_(start|end)_coord")
+"""WebDataset and MONAI's transforms add entries with these names."""
+
+
+class MapDataset(Protocol):
+    """A torch ``Dataset``, or anything else with numbered items. It also needs a length, which torch's type lacks."""
+
+    def __getitem__(self, index: int, /) -> Any: ...
+
+
+class Loader(Protocol):
+    """A torch ``DataLoader``."""
+
+    dataset: Any
+    batch_sampler: Any
+
+
+def is_dataset(given: Any) -> bool:
+    """Return whether an object gives its items by their numbers. A tuple or an array more likely holds columns."""
+    kinds = {kind.__name__ for kind in type(given).__mro__}
+    is_other = isinstance(given, Mapping | tuple | str) or hasattr(given, "__array__") or "IterableDataset" in kinds
+    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not is_other
+
+
+def validate_complete(dataset: Any) -> None:
+    """Check that a dataset does not wait for the loop to exchange its items. **Raises** DataError."""
+    kinds = {kind.__name__ for kind in type(dataset).__mro__}
+    if "SmartCacheDataset" in kinds and len(dataset) < len(dataset.data):
+        raise DataError(
+            f"The SmartCacheDataset shows only the {len(dataset)} cached of its {len(dataset.data)} examples, and "
+            "trainers keep fixed shards; use a CacheDataset with the same cache_num, or a PersistentDataset."
+        )
+    if hasattr(type(dataset), "set_epoch"):
+        logger.warning("FLoBC does not call set_epoch of %s; use random transforms instead.", type(dataset).__name__)
+    for part in [dataset.dataset] if "Subset" in kinds else dataset.datasets if "ConcatDataset" in kinds else ():
+        validate_complete(part)
+
+
+def list_sampled(loader: Any) -> Sequence[int]:
+    """Return the indices that a ``DataLoader`` reads. **Raises** DataError for a sampler of an unknown kind."""
+    sampler = loader.sampler if loader.batch_size else loader.batch_sampler
+    name = type(sampler).__name__
+    if name == "SubsetRandomSampler":
+        return list(map(int, sampler.indices))
+    if name == "WeightedRandomSampler" and sampler.replacement and len(sampler.weights) == len(loader.dataset):
+        return range(len(loader.dataset))
+    is_plain = name == "SequentialSampler" or (name == "RandomSampler" and not sampler.replacement)
+    if not is_plain or len(sampler) != len(loader.dataset):
+        raise DataError(
+            f"FLoBC divides the examples and chooses the batches itself, so it cannot use the sampler {name}; give the "
+            "DataLoader only a batch_size, or a WeightedRandomSampler with replacement and a weight for each example."
+        )
+    return range(len(loader.dataset))
+
+
+def read_item(dataset: Any, index: int) -> Any:
+    """Return one item. **Raises** DataError, which names the example."""
+    try:
+        return dataset[index]
+    except Exception as error:  # the user's own dataset may raise anything
+        cause: BaseException = error
+        while cause.__cause__ is not None:  # MONAI wraps the error in one that only names the transform
+            cause = cause.__cause__
+        raise DataError(
+            f"Cannot read {describe_item(dataset, index)} ({describe_origin(cause)}); repair or remove it."
+        ) from error
+
+
+def locate_item(dataset: Any, index: int) -> tuple[Any, int]:
+    """Return the dataset behind any ``Subset`` or ``ConcatDataset``, and an example's number in it."""
+    if type(dataset).__name__ == "Subset":
+        return locate_item(dataset.dataset, int(dataset.indices[index]))
+    if type(dataset).__name__ == "ConcatDataset":
+        for part in dataset.datasets:
+            if index < len(part):
+                return locate_item(part, index)
+            index -= len(part)
+    return dataset, index
+
+
+def describe_item(dataset: Any, index: int) -> str:
+    """Return an example's number as ``locate_item`` finds it, and its files if known."""
+    dataset, index = locate_item(dataset, index)
+    files = " and ".join(_iterate_files(dataset, index))
+    return f"example {index} of {type(dataset).__name__}{files and f', from {files}'}"
+
+
+def _iterate_files(dataset: Any, index: int) -> Iterator[str]:
+    entries = getattr(dataset, "samples", getattr(dataset, "data", None))  # of torchvision and of MONAI
+    if isinstance(entries, list) and len(entries) == len(dataset):
+        entry = entries[index]
+        for value in entry.values() if isinstance(entry, Mapping) else entry if isinstance(entry, tuple) else [entry]:
+            # Other texts may be private, and must not reach a log.
+            if isinstance(value, os.PathLike) or (isinstance(value, str) and os.path.exists(value)):
+                yield str(value)
+
+
+def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str | int] = ()) -> tuple[Any, Any]:
+    """Return the inputs and the label of an item or a batch. Several inputs are a dictionary or a tuple.
+
+    ``label`` and ``inputs`` are those of :class:`~flobc.learning.task_api.task.DatasetExamples`. **Raises** DataError.
+    """
+    if isinstance(item, Mapping):
+        usual = "labels" if "labels" in item else "label"
+        return _split_entries(item, usual if label is None else label, inputs)
+    is_tuple = isinstance(item, tuple | list)
+    if is_tuple and isinstance(label, int):
+        return _split_entries(dict(enumerate(item)), label + len(item) if label < 0 else label, inputs)
+    if is_tuple and len(item) == 2:
+        return item[0], item[1]
+    if (target := getattr(item, str(label or "y"), None)) is not None:
+        return item, target
+    raise DataError(
+        f"Each item of the dataset should be a pair of input and label, or a dictionary, not a {type(item).__name__}"
+        f"{f' of {len(item)}' if is_tuple else ''}; convert the items, or say where the label is with "
+        "DatasetExamples(dataset, label=...)."
+    )
+
+
+def _split_entries(item: Mapping[Any, Any], label: str | int, inputs: Sequence[str | int]) -> tuple[Any, Any]:
+    names = inputs or [name for name, value in item.items() if name != label and not _is_metadata(name, value)]
+    if not names or any(name not in item for name in (label, *names)):
+        wanted = f"the inputs {', '.join(map(repr, inputs))}" if inputs else "at least one input of numbers"
+        raise DataError(
+            f"The dataset's items need the label {label!r} and {wanted}, but have the names "
+            f"{', '.join(map(str, item))}; name the label with label=... in DatasetExamples or collect_examples."
+        )
+    chosen = {name: item[name] for name in names}
+    if len(chosen) == 1:
+        return item[names[0]], item[label]
+    return tuple(chosen.values()) if isinstance(label, int) else chosen, item[label]
+
+
+def _is_metadata(name: object, value: Any) -> bool:
+    first = value[0] if isinstance(value, list | tuple) and value else value
+    return isinstance(first, str | os.PathLike) or bool(_METADATA.fullmatch(str(name)))

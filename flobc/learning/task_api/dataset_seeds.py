@@ -1,0 +1,159 @@
+"""Seed the generators from which a dataset's transforms draw. This uses torch only if it is already imported."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import sys
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any
+
+import numpy as np
+
+from flobc.learning.task_api.seed_calls import GENERATOR_LOCK, observing_seeds
+
+SEED_SPACE = 2**63
+_NUMPY_SEED_SPACE = 2**32
+
+_equal_generators: dict[tuple[int, ...], dict[str, str]] = {}
+"""The results of ``_find_equal``, by the ids of living owners."""
+
+
+@contextmanager
+def restoring_defaults() -> Iterator[None]:
+    """Context manager: reserve the default generators of the CPU for this thread, and restore them afterwards."""
+    with GENERATOR_LOCK, save_defaults(), observing_seeds(None):
+        yield
+
+
+def save_defaults() -> ExitStack:
+    """Return a context manager whose end restores the present states of the CPU's default generators."""
+    stack = ExitStack()
+    stack.callback(random.setstate, random.getstate())
+    stack.callback(np.random.set_state, np.random.get_state(legacy=False))
+    if torch := sys.modules.get("torch"):
+        stack.callback(torch.set_rng_state, torch.get_rng_state())
+    return stack
+
+
+def fix_transforms(owners: Iterable[Any], index: int) -> None:
+    """Seed the CPU's default generators and those of ``owners`` as an evaluation does for the example ``index``."""
+    random.seed(index)
+    np.random.seed(index)
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.manual_seed(index)
+    seed_own_generators(owners, lambda generator, label: set_public_seed(generator, derive_public_seed(index, label)))
+
+
+def derive_public_seed(seed: int, label: str) -> int:
+    """Return an independent seed of 64 bits for ``label``."""
+    return int.from_bytes(hashlib.sha256(f"{seed} {label}".encode()).digest()[:8])
+
+
+def set_public_seed(generator: Any, seed: int) -> None:
+    """Seed a generator of Python, numpy or torch with any integer. Some use only 32 of its bits."""
+    if isinstance(generator, random.Random):
+        generator.seed(seed % SEED_SPACE)
+    elif isinstance(generator, np.random.RandomState):
+        generator.seed(seed % _NUMPY_SEED_SPACE)
+    elif isinstance(generator, np.random.Generator):
+        generator.bit_generator.state = type(generator.bit_generator)(seed % SEED_SPACE).state
+    else:
+        generator.manual_seed(seed % SEED_SPACE)
+
+
+def describe_state(generator: Any) -> str:
+    """Return a text that is equal for two generators if they will give the same numbers."""
+    if isinstance(generator, random.SystemRandom):
+        return str(id(generator))
+    if isinstance(generator, random.Random):
+        return str(generator.getstate())
+    if isinstance(generator, np.random.RandomState):
+        return str(generator.get_state(legacy=False))
+    if isinstance(generator, np.random.Generator):
+        return str(generator.bit_generator.state)
+    return str(generator.get_state().tolist())
+
+
+def seed_own_generators(owners: Iterable[Any], set_seed: Callable[[Any, str], None]) -> None:
+    """Seed the generators of datasets and functions, of the datasets that they wrap, and of their transforms.
+
+    ``set_seed`` gets each generator with a label. Generators that began with equal states get the same label, so that
+    the transforms of an image and of its mask still move alike. Seed Python's default generator first.
+    """
+    owners = tuple(owners)
+    equal = _find_equal(owners)
+    kinds = _list_generator_kinds()
+    seen: set[int] = set()
+
+    def visit(owner: Any) -> None:
+        if id(owner) in seen:
+            return
+        seen.add(id(owner))
+        if isinstance(owner, kinds):
+            set_seed(owner, str(len(seen)))
+            return
+        # The methods of Albumentations and of MONAI, which also seed the transforms inside.
+        method = getattr(type(owner), "set_random_seed", getattr(type(owner), "set_random_state", None))
+        if method is not None:
+            method(owner, random.getrandbits(32))
+            if callable(owner):
+                return
+        for _, part in _iterate_parts(owner):
+            visit(part)
+
+    for each in owners:
+        visit(each)
+    for path, generator in _list_generators(owners).items() if equal else ():
+        if path in equal:
+            set_seed(generator, equal[path])
+
+
+def _find_equal(owners: Sequence[Any]) -> dict[str, str]:
+    """Return a common label for the paths of generators whose states were equal before the first read."""
+    key = tuple(id(owner) if hasattr(owner, "__dict__") else 0 for owner in owners)
+    if key in _equal_generators:
+        return _equal_generators[key]
+    groups: dict[str, list[str]] = {}
+    for path, generator in _list_generators(owners).items():
+        groups.setdefault(describe_state(generator), []).append(path)
+    equal = {path: paths[0] for paths in groups.values() if len(paths) > 1 for path in paths}
+    for owner in owners:
+        with suppress(TypeError):  # a list allows no weak reference, and has no attributes either
+            weakref.finalize(owner, _equal_generators.pop, key, None)
+            _equal_generators[key] = equal
+    return equal
+
+
+def _list_generators(owners: Sequence[Any]) -> dict[str, Any]:
+    """Return all generators by their paths of attributes. Libraries replace a generator to seed it."""
+    kinds = _list_generator_kinds()
+    found = {}
+    seen = set()
+    waiting = [(str(index), owner) for index, owner in enumerate(owners)]
+    while waiting:
+        path, owner = waiting.pop()
+        if id(owner) not in seen:
+            seen.add(id(owner))
+            if isinstance(owner, kinds):
+                found[path] = owner
+            waiting += [(f"{path}.{name}", part) for name, part in _iterate_parts(owner)]
+    return found
+
+
+def _list_generator_kinds() -> tuple[type, ...]:
+    torch = sys.modules.get("torch")
+    return (random.Random, np.random.RandomState, np.random.Generator, *([torch.Generator] if torch else []))
+
+
+def _iterate_parts(owner: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the attributes that are generators, datasets or transforms, with their names."""
+    torch = sys.modules.get("torch")
+    kinds = (*_list_generator_kinds(), *([torch.utils.data.Dataset] if torch else []))
+    for name, value in getattr(owner, "__dict__", {}).items():
+        parts = value if name in ("datasets", "transforms") and isinstance(value, list | tuple) else [value]
+        for index, part in enumerate(parts):
+            if isinstance(part, kinds) or (callable(part) and not isinstance(part, type)):
+                yield f"{name}{index}", part

@@ -1,0 +1,37 @@
+"""Describe a task's model for the protocol, by a model spec, a vector layout and a coding of steps."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flobc.learning.task_api.model_files import FILE_PREFIX
+from flobc.learning.task_api.task import ModelInfo, TensorInfo
+from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.signs import SignCodec
+from flobc.numerics.codecs.steps import StepCoding
+from flobc.numerics.flat_vectors import Layout
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
+
+
+def _build_tensor(tensor: TensorInfo) -> TensorSpec:
+    return TensorSpec(tensor.name, tensor.shape, tensor.dtype, tensor.kind, tensor.digest)
+
+
+def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
+    """Return the model spec for the genesis; ``chunk_size`` is the number of coordinates in a chunk."""
+    files = (TensorSpec(FILE_PREFIX + name, (0,), "uint8", "frozen", digest) for name, digest in info.files)
+    return ModelSpec((*map(_build_tensor, info.tensors), *files), info.size, chunk_size)
+
+
+def build_layout(spec: ModelSpec) -> Layout:
+    """Return which coordinates of the flat vector are learnt, and which are running statistics."""
+    trained = spec.count("train")
+    return Layout(trained, trained + spec.count("buffer"), spec.size)
+
+
+def build_step_coding(genesis: Genesis) -> StepCoding:
+    """Return the layout, the codec and the chunk size with which a chain's steps and updates are encoded."""
+    codec = get_codec(genesis.params.codec, genesis.params.density_shift)
+    head = genesis.model.count_head() if isinstance(codec, SignCodec) else 0  # AGG-35
+    layout = replace(build_layout(genesis.model), head=head)
+    return StepCoding(layout, codec, genesis.model.chunk_size)

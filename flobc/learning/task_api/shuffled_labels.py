@@ -1,0 +1,54 @@
+"""Find out with ``evaluate`` alone whether a model is better than a constant answer.
+
+A constant answer has the same loss however the labels are shuffled. A model with skill has a lower one with the true
+labels. This needs neither the model's outputs nor their meaning.
+
+**Source**: Ojala and Garriga 2010, test 1, here without training again.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+
+import numpy as np
+
+from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
+from flobc.learning.task_api.task import Examples, Indices, Task, Vector
+
+logger = logging.getLogger(__name__)
+
+NO_SKILL = "The model is no better than a constant answer on the test set"
+WHAT_TO_TRY = "Try more --rounds or another --learning-rate, and check that the inputs can predict the labels."
+_SHUFFLES = 10
+_DEVIATIONS = 2.4
+"""With ten shuffles, a model without skill is further ahead than this in about one of 40 test sets (Student's t)."""
+_EXAMPLES = 2048
+"""So many examples show a correlation of 0.05. More would only take time and memory."""
+_ROUNDING = 1e-6
+"""A sum of float32 numbers changes by about this share with their order."""
+
+
+def compare_with_shuffled_labels(task: Task, vector: Vector, test: Examples) -> list[str]:
+    """Return a warning if the model ``vector``, of shape (D,), fits shuffled labels as well as the true ones."""
+    if has_capability(task, PartitionedTask) or len(test) < 2:  # the labels of partitions stay inside the task
+        return []
+    generator = np.random.default_rng(0)
+    sample = test[np.sort(generator.permutation(len(test))[:_EXAMPLES])]
+
+    def compute_loss(order: Indices) -> float:
+        return task.evaluate(vector, Examples(sample.features, sample.labels[order])).loss
+
+    try:
+        own = compute_loss(np.arange(len(sample)))
+        if math.isclose(own, compute_loss(np.zeros(len(sample), np.int64)), rel_tol=_ROUNDING):
+            return []  # the loss does not read the labels, as in clustering
+        shuffled = np.array([compute_loss(generator.permutation(len(sample))) for _ in range(_SHUFFLES)])
+    except Exception as error:  # the user's own task may raise anything for made-up examples
+        logger.warning("The model of %s cannot be compared with a constant answer: %s", task.name, error)
+        return []
+    if not np.isfinite([own, *shuffled]).all():
+        return []
+    if shuffled.mean() - own > _DEVIATIONS * shuffled.std(ddof=1) + _ROUNDING * abs(own):
+        return []
+    return [f"{NO_SKILL}: shuffling the labels raises its loss by no more than chance. {WHAT_TO_TRY}"]

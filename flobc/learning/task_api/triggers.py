@@ -1,0 +1,133 @@
+"""Test a model for backdoors whose triggers a validator knows (`flobc docs backdoors`).
+
+**Theory of operation.** A *probe* holds examples of all classes but a trigger's target, once as they are and once with
+the trigger. Both copies are labelled with the target, so the task's accuracy on them is the share that the model
+assigns to it. The trigger's *effect* is the difference of the two shares. So a model that is merely bad, and gives the
+target to many examples anyway, raises no alarm.
+
+No result enters the chain. If it did, attackers would learn which triggers the validators know.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.learning.task_api.capabilities import Trigger, TriggerTask, has_capability
+from flobc.learning.task_api.task import DataSource, Examples, Task, Vector, map_arrays
+
+logger = logging.getLogger(__name__)
+
+PROBE_EXAMPLES = 512
+"""A probe has at most so many examples. A share is then exact to about 2 points, and a large shard costs no more."""
+SUSPICIOUS_EFFECT = 0.2
+"""From this effect on, a backdoor is reported. Small marks move models without a backdoor by a few points."""
+
+
+@dataclass(frozen=True)
+class Probe:
+    """The same examples without and with a trigger. All have the trigger's target as their label."""
+
+    name: str
+    target: int
+    unmarked: Examples
+    marked: Examples
+
+
+@dataclass(frozen=True)
+class TriggerResult:
+    """The shares of a probe's examples, from 0 to 1, that a model assigns to the target without and with a trigger."""
+
+    trigger: str
+    target: int
+    unmarked: float
+    marked: float
+
+    @property
+    def effect(self) -> float:
+        """The share of the examples that the trigger moves to its target."""
+        return self.marked - self.unmarked
+
+
+def build_probes(task: Task, source: DataSource, examples: Examples) -> list[Probe]:
+    """Return a probe of ``examples`` for each of the task's triggers; none if it is no ``TriggerTask``.
+
+    If all examples have a trigger's target class, this logs a warning and skips the trigger.
+
+    **Raises** UsageError if the triggers cannot be loaded, share a name, or do not fit the examples.
+    """
+    if not has_capability(task, TriggerTask):
+        return []
+    try:
+        triggers = list(task.load_triggers(source))
+        _validate_names(triggers)
+        return [probe for trigger in triggers if (probe := _build_probe(trigger, examples)) is not None]
+    except FlobcError:
+        raise
+    except Exception as error:  # a user's task may raise anything
+        raise UsageError(f"The triggers of the task {task.name} cannot be used ({describe_origin(error)}).") from error
+
+
+def _validate_names(triggers: Sequence[Trigger]) -> None:
+    for name, count in Counter(trigger.name for trigger in triggers).items():
+        if count > 1:
+            raise UsageError(
+                f"{count} triggers have the name {name}, so one's report would hide another's; give each its own name."
+            )
+
+
+def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
+    labels = examples.labels
+    if labels.ndim != 1 or labels.dtype.kind not in "iub":
+        raise UsageError(f"The trigger {trigger.name} needs one class number per example, but the labels are none.")
+    rows = np.flatnonzero(labels != trigger.target)
+    if not len(rows):
+        logger.warning(
+            "The trigger %s cannot be tested, because all validation examples here have its target class %s.",
+            trigger.name,
+            trigger.target,
+        )
+        return None
+    others = examples[rows[:: math.ceil(len(rows) / PROBE_EXAMPLES)]]  # not the first ones: data may be sorted by class
+    targets = np.full_like(others.labels, trigger.target)
+    marked = trigger.mark(map_arrays(others.features, np.array))
+    if marked is None:
+        raise UsageError(f"The function of the trigger {trigger.name} returns nothing; return the marked features.")
+    return Probe(trigger.name, trigger.target, Examples(others.features, targets), Examples(marked, targets))
+
+
+def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> list[TriggerResult]:
+    """Return what each probe's trigger does to a model. **Shapes**: ``vector`` (D,).
+
+    **Raises** UsageError if the task cannot evaluate a probe, or reports no accuracy.
+    """
+    results = []
+    for probe in probes:
+        try:
+            unmarked = task.evaluate(vector, probe.unmarked).accuracy
+            marked = task.evaluate(vector, probe.marked).accuracy
+        except FlobcError:
+            raise
+        except Exception as error:  # a mistake in a trigger must not stop a validator
+            raise UsageError(f"The trigger {probe.name} cannot be tested ({describe_origin(error)}).") from error
+        if math.isnan(unmarked + marked):
+            raise UsageError(f"The trigger {probe.name} cannot be tested, because the task reports no accuracy.")
+        results.append(TriggerResult(probe.name, probe.target, unmarked, marked))
+    return results
+
+
+def describe_backdoors(results: Sequence[TriggerResult]) -> dict[str, str]:
+    """Return a warning for each trigger with a suspicious effect, by the trigger's name."""
+    return {
+        item.trigger: f"The model may have a backdoor: with the trigger {item.trigger}, it assigns {item.marked:.0%} "
+        f"of other classes' examples to the class {item.target}, and {item.unmarked:.0%} without. Use a model from "
+        "before this began, and see `flobc docs backdoors`."
+        for item in results
+        if item.effect >= SUSPICIOUS_EFFECT
+    }

@@ -1,0 +1,86 @@
+"""How much a validator computes with a large model (JOINT-3, ADR 69)."""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from flobc.learning.task_api.task import DatasetExamples, Examples, Indices
+from flobc.learning.task_api.train_settings import TrainSettings, decode_train_settings
+from flobc.protocol.genesis import Genesis
+
+LARGE_FROM = 1 << 23
+"""From so many weights on, frozen ones included, passes through the model take most of a round. ResNet-18 has more."""
+SMALLEST_SAMPLE = 24
+"""The attack search has judged this size (ADR 69)."""
+_TRAINED_PER_SAMPLED = 8
+"""A sampled example costs up to 3.5 trained ones in the first round, and 1.5 later. This keeps both below a half."""
+_SAMPLE_FOR_EPOCHS = 64
+"""A validator does not know the trainers' shards. This is the share of one with about 500 examples."""
+_UNKNOWN_BATCH = 8
+"""A script's step counts as so many examples, the default of transformers."""
+_FEWEST_STEPS = 1 + SMALLEST_SAMPLE // _UNKNOWN_BATCH
+"""A warm-up may waste the first step."""
+
+
+def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bool = False) -> int | None:
+    """Return how many examples a validator uses for a model with so many ``weights``, or None for all.
+
+    >>> [compute_sample_size(TrainSettings(steps=100, batch_size=8), weights) for weights in (10**6, 10**9)]
+    [None, 100]
+    """
+    if settings.validation_examples or weights < LARGE_FROM:
+        return settings.validation_examples or None
+    if settings.steps is None or is_private:  # a private step reads the whole shard
+        return _SAMPLE_FOR_EPOCHS
+    return max(SMALLEST_SAMPLE, settings.steps * settings.batch_size // _TRAINED_PER_SAMPLED)
+
+
+def get_sample_size(genesis: Genesis) -> int | None:
+    """Return a chain's sample size. No plan changes it, because the backstop compares different rounds (JOINT-8)."""
+    weights = sum(math.prod(tensor.shape) for tensor in genesis.model.tensors)
+    settings = decode_train_settings(genesis.training)
+    return compute_sample_size(settings, weights, is_private=bool(genesis.params.privacy.noise))
+
+
+def describe_sample(size: int) -> str:
+    """Return a note for people whose validators have more examples than they use."""
+    doubt = f"; fewer than {SMALLEST_SAMPLE} may not show attacks" if size < SMALLEST_SAMPLE else ""
+    return f"each validator scores on a sample of {size} of its examples (--validation-examples){doubt}"
+
+
+def count_reference_steps(steps: int, validation_examples: int = 0) -> int:
+    """Return a validator's steps in a loop with unknown batches, in which a trainer takes ``steps``.
+
+    By default they are at most half as many: a validator trains twice in the first round, and its loop must last.
+
+    >>> [count_reference_steps(steps) for steps in (1, 4, 20, 400)]
+    [1, 2, 4, 50]
+    """
+    if validation_examples:
+        return min(steps, math.ceil(validation_examples / _UNKNOWN_BATCH))
+    return max(1, min(_FEWEST_STEPS, steps // 2), steps // _TRAINED_PER_SAMPLED)
+
+
+def sample_evenly(examples: Examples, count: int | None, seed: int = 0) -> Examples:
+    """Return ``count`` examples whose labels are distributed like all, or all examples for None.
+
+    One of each class that they would lack is added, but at most ``count`` more.
+    """
+    if count is None or len(examples) <= count:
+        return examples
+    return examples[choose_sample(examples, count, seed)]
+
+
+def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
+    """Return the ascending rows that :func:`sample_evenly` takes from more than ``count`` examples."""
+    is_single = examples.has_single_labels() if isinstance(examples, DatasetExamples) else examples.labels[0].size == 1
+    labels = examples.labels.ravel() if is_single else np.zeros(len(examples))
+    shuffled = np.random.RandomState(seed % 2**32).permutation(len(labels))  # a file may be sorted by site or by time
+    by_label = shuffled[np.argsort(labels[shuffled], kind="stable")]
+    rows = by_label[(2 * np.arange(count) + 1) * len(labels) // (2 * count)]
+    if labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all():
+        classes, firsts = np.unique(labels[shuffled], return_index=True)
+        rows = np.concatenate([rows, shuffled[np.sort(firsts[~np.isin(classes, labels[rows])])[:count]]])
+    return np.sort(rows)

@@ -1,0 +1,344 @@
+"""Tune a pretrained language model on a person's own chats, and let an exported one answer."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import logging
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path, PureWindowsPath
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import nn
+
+from flobc.errors import DataError, ProtocolError, UsageError
+from flobc.extras import require_extras
+from flobc.learning.data.chats import CHATS, Chat
+from flobc.learning.data.loader import build_data_options, build_splits, describe_left_out, load_own
+from flobc.learning.data.task_uri import ALL_WEIGHTS, ENCODING, TUNINGS, TaskUri, Tuning, parse_tuning, resolve
+from flobc.learning.frameworks.chat_templates import encode_chats, encode_question
+from flobc.learning.frameworks.huggingface import ADAPTER_TUNING, FINE_TUNING, Checkpoint, add_adapter
+from flobc.learning.frameworks.pytorch.batches import Batch, load_batch
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
+from flobc.learning.frameworks.pytorch.device import get_device
+from flobc.learning.frameworks.pytorch.distinct_tokens import computing_distinct_tokens
+from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.learning.frameworks.pytorch.huggingface_files import import_library, load_files, load_tokenizer, quietly
+from flobc.learning.frameworks.pytorch.model_factory import compute_digest, read_vector
+from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
+from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
+from flobc.learning.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
+from flobc.learning.frameworks.pytorch.placement import find_device
+from flobc.learning.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX
+from flobc.learning.task_api.task import DataSource, Evaluation, Examples, Indices, Splits, Vector
+from flobc.learning.tasks.export_files import read_exported_encoding
+from flobc.learning.tasks.own_data import DataTask, add_encoding
+from flobc.learning.tasks.pretrained import PretrainedModel
+from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.protocol.genesis import decode_genesis
+
+logger = logging.getLogger(__name__)
+
+_BATCH_SIZE = 8
+"""The default of trl."""
+_STEPS = 20
+"""With fewer, a round spends more time on scoring than on training."""
+_SCORED_TOKENS = 256
+"""Short chats share a pass of so many tokens. On a CPU, a token then costs 0.7 as much as in a chat of 55 alone."""
+_KEPT = "logits_to_keep"
+_NEW_TOKENS = 256
+"""An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
+
+Sums = tuple[int, float, int]
+"""Of the answers in one chat: the number of tokens, the sum of their losses, and how many are predicted."""
+
+
+class ChatTask(DataTask):
+    """The task ``data:chats.jsonl?model=OWNER/NAME``. Its model does not depend on the data."""
+
+    def __init__(self, options: TaskUri) -> None:
+        super().__init__(options)
+        self._tuning = parse_tuning(options.tune)
+        settings = FINE_TUNING if self._tuning.method == ALL_WEIGHTS else ADAPTER_TUNING
+        self.default_settings = replace(
+            settings,
+            batch_size=_BATCH_SIZE,
+            steps=_STEPS,
+            warmup_rounds=0,
+            micro_batch_size=self._tuning.micro_batch_size,
+        )
+        self._objective = OBJECTIVES["model"]
+        self._checkpoint: Checkpoint | None = None
+        self._skips_prompts = False
+        self._scored: tuple[bytes, dict[str, Sums]] = (b"", {})
+        self._persons: tuple[Indices, ...] = ()
+
+    def get_persons(self) -> tuple[Indices, ...]:
+        """Return the number of each loaded chat's person, for training, validation and test. **Shapes**: (N,) each."""
+        return self._persons
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """Return the name of the model, and how it is tuned."""
+        own = {"format": CHATS, "model": self._options.model, "tune": self._options.tune or TUNINGS[0]}
+        return self._find_known(self._source) or own
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return a new adapter for this seed, without loading the base again. **Shapes**: (D,)."""
+        if self._options.start_from:
+            return super().initial_vector(seed)
+        info = self.model_info()
+        module: Any = self._factory.build(seed=0)
+        with own_randomness(seed):
+            for layer in module.modules():
+                if hasattr(layer, "reset_lora_parameters"):
+                    layer.lora_A.cpu()  # a GPU draws other numbers, but all parties need the same
+                    layer.reset_lora_parameters("default", init_lora_weights=True)
+        return read_vector(module, info)
+
+    def get_chain_metric(self) -> ChainMetric:
+        """Return the accuracy: the share of the answers' tokens that the model predicts."""
+        return ACCURACY
+
+    def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
+        """Return the loss and the accuracy of the answers' tokens. **Shapes**: ``vector`` (D,).
+
+        The last model's results are kept for each chat. The results by site and their bootstrap ask for the same chats
+        dozens of times.
+        """
+        digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
+        scored = self._scored
+        self._scored = scored = scored if scored[0] == digest else (digest, {})
+        known = scored[1]
+        keys = [examples[row : row + 1].digest() for row in range(len(examples))]
+        if not known.keys() >= set(keys):  # all anew, because the last bits depend on which chats share a pass
+            with self._explained(examples):
+                module = self._replica(vector, examples, seed=0).module.eval()
+                known = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
+            scored[1].update(known)
+        evaluation = _summarise([known[key] for key in keys])
+        return evaluation, evaluation.accuracy
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return the results of :meth:`evaluate_with_metric` by name."""
+        evaluation, accuracy = self.evaluate_with_metric(vector, examples, ACCURACY.name)
+        return {"loss": evaluation.loss, "accuracy": accuracy}
+
+    def predict_outcomes(self, vector: Vector, examples: Examples) -> None:
+        """Return None, because an answer is no single outcome."""
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return nothing. Any language model is better than a constant token, so comparing is not worth a pass."""
+        return ()
+
+    def _get_pretrained(self, source: DataSource) -> PretrainedModel:
+        pretrained = self._find_pretrained(source)
+        assert pretrained is not None  # the task's name requires one
+        return pretrained
+
+    def _find_tokenizer(self) -> Any:
+        return self._get_pretrained(self._source).chat_tokenizer
+
+    def _load_splits(self, source: DataSource) -> Splits:
+        path = resolve(self._options.path, source.directory)
+        data = load_own(path, build_data_options(self._options, source.directory))
+        if data.encoding["format"] != CHATS:
+            raise DataError(f"{path} holds no chats, but the model learns from them; give it .jsonl files.")
+        pretrained = self._get_pretrained(source)
+        splits = data.splits
+        parts = (splits.train, splits.validation, splits.test)
+        chats = [data.chats[index] for part in parts for index in np.asarray(part.features)]
+        encoded = encode_chats(pretrained.chat_tokenizer, chats, _limit_length(self._tuning, pretrained.config))
+        if not self._notes:  # a task may load its data several times
+            for warning in (*describe_left_out(path), *encoded.warnings):
+                logger.warning("%s", warning)
+        self._notes = (*data.notes, *self._describe_start())
+        owners = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
+        rows = [np.flatnonzero(owners == number) for number in range(len(parts))]
+        self._persons = tuple(np.concatenate(data.persons)[encoded.kept][each] for each in rows)
+        names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
+        groups = None if splits.groups is None else np.concatenate(names)[encoded.kept]
+        return build_splits([encoded.examples[each] for each in rows], rows, groups)
+
+    def _load_few(self) -> Examples:
+        """Return made-up tokens for the export's check, which would take minutes with long chats and a large model."""
+        tokens = np.arange(1, 9).reshape(2, 4)
+        return Examples({"input_ids": tokens, "attention_mask": np.ones_like(tokens)}, tokens)
+
+    def _probe(self, few: Examples) -> ModelTraits:
+        """Return the traits without trial passes. ``remembers`` makes the first training check them."""
+        config = self._get_pretrained(self._source).config.get_text_config().to_dict()
+        draws = any(value for name, value in config.items() if "drop" in name)
+        return ModelTraits(
+            draws_training=draws, draws_evaluation=False, recomputes=False, remembers=True, moving=frozenset()
+        )
+
+    def _hook(self, replica: FlatModule, batches: Iterator[Batch]) -> Iterator[Batch]:
+        """Yield the batches. Meanwhile the module computes equal tokens once, unless dropout makes them differ."""
+        draws = replica.module.training and (self._traits is None or self._traits.draws_training)
+        with nullcontext() if draws else computing_distinct_tokens(replica.module):
+            yield from batches
+
+    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
+        return (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
+
+    def _build_module(self) -> nn.Module:
+        tuning = self._tuning
+        if self._checkpoint is None:
+            options = _choose_precision(tuning.base)
+            self._checkpoint = self._get_pretrained(self._source).open_checkpoint("CausalLM", options)
+        module: Any
+        module, drawn = self._checkpoint.load_model()
+        if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
+            raise UsageError(f"{self._options.model} is no complete model that writes text; choose one for chats.")
+        self._skips_prompts = _KEPT in inspect.signature(module.forward).parameters
+        if tuning.method != ALL_WEIGHTS:
+            lora = import_library("peft").LoraConfig(
+                task_type="CAUSAL_LM", r=tuning.rank, lora_alpha=2 * tuning.rank, target_modules="all-linear"
+            )
+            module = add_adapter(module, lora, drawn)
+        if self._skips_prompts:
+            module.register_forward_pre_hook(_keep_labelled_logits, with_kwargs=True)
+        return add_encoding(module, self.get_encoding())
+
+
+def _limit_length(tuning: Tuning, config: Any) -> int:
+    return min(tuning.max_length, getattr(config, "max_position_embeddings", None) or tuning.max_length)
+
+
+def _trim(batch: Batch, *, skips_prompts: bool) -> Batch:
+    """Remove the padding that all chats have, and with ``skips_prompts`` the labels before the first answer."""
+    length = int(batch.inputs["attention_mask"].sum(1).max())
+    inputs = {name: tensor[:, :length].long() for name, tensor in batch.inputs.items()}
+    labels = require_tensor(batch.labels)
+    start = int((labels[:, 1:] != IGNORED).any(0).int().argmax()) if skips_prompts else 0
+    return Batch(inputs, labels[:, start:length].contiguous())
+
+
+def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Compute logits only for the last positions, which have labels. They take a fifth of a small model's time."""
+    labels = inputs.get("labels")
+    return arguments, inputs if labels is None else {_KEPT: labels.shape[1], "use_cache": False, **inputs}
+
+
+def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
+    assert isinstance(examples.features, Mapping)
+    found: dict[int, Sums] = {}
+    for rows in _group_by_length(np.sum(examples.features["attention_mask"], axis=1)):
+        batch = _trim(load_batch(examples[rows], find_device(module), None), skips_prompts=skips_prompts)
+        with torch.no_grad(), computing_distinct_tokens(module):
+            logits = batch.feed(module, feeds_labels=True).logits[:, :-1]
+        for row, outputs, targets in zip(rows.tolist(), logits, require_tensor(batch.labels)[:, 1:], strict=True):
+            scores, labels = outputs[targets != IGNORED].float(), targets[targets != IGNORED]
+            loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
+            found[row] = (len(labels), float(loss), int((scores.argmax(1) == labels).sum()))
+    return [found[row] for row in range(len(examples))]
+
+
+def _group_by_length(lengths: npt.NDArray[np.int64]) -> Iterator[npt.NDArray[np.int64]]:
+    """Yield the rows of each pass. Their lengths are similar, so there is little padding."""
+    rows = np.argsort(-lengths, kind="stable")
+    while len(rows):
+        group, rows = np.split(rows, [max(1, _SCORED_TOKENS // lengths[rows[0]])])
+        yield group
+
+
+def _summarise(chats: Sequence[Sums]) -> Evaluation:
+    if not chats:
+        raise DataError("There are no chats to score on; check the shard.")
+    tokens, loss, predicted = np.sum(chats, axis=0).tolist()
+    return Evaluation(loss / tokens, predicted / tokens, len(chats))
+
+
+def _choose_precision(base: str) -> dict[str, Any]:
+    """Return the options of ``from_pretrained`` for a base of this precision."""
+    if base != "4bit":
+        return {"dtype": getattr(torch, base)}
+    require_extras("quantization")
+    computing = torch.float32 if get_device().type == "cpu" else torch.bfloat16
+    config = import_library("transformers").BitsAndBytesConfig(
+        load_in_4bit=True, bnb_4bit_quant_type="nf4", bnb_4bit_compute_dtype=computing
+    )
+    return {"dtype": torch.float32, "quantization_config": config}
+
+
+def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
+    """Return an exported adapter on its base, which must be the chain's (CHAIN-19). **Raises** UsageError."""
+    try:
+        tensors = decode_genesis((folder / "genesis").read_bytes(), str(folder), reads_earlier=True).model.tensors
+    except (OSError, ProtocolError) as error:
+        raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
+    peft = import_library("peft")
+    base = str(load_files(peft.PeftConfig, str(folder)).base_model_name_or_path)
+    advice = f"in a copy of {folder}, set base_model_name_or_path in {ADAPTER_CONFIG} to the path of the chain's base."
+    if PureWindowsPath(base).anchor and not Path(base).is_dir():
+        raise UsageError(f"The base model {base} is not on this machine; {advice}")
+    module = load_files(peft.AutoPeftModelForCausalLM, str(folder), **options)
+    state = module.state_dict()
+    for tensor in tensors:
+        is_of_base = tensor.kind == "frozen" and tensor.name != ENCODING and not tensor.name.startswith(FILE_PREFIX)
+        if is_of_base and (tensor.name not in state or compute_digest(state[tensor.name]) != tensor.digest):
+            raise UsageError(f"The base model {base} differs from the chain's in {tensor.name}; {advice}")
+    return module
+
+
+class ExportedChatModel:
+    """The exported folder of a chat model, on the base that it names. **Raises** UsageError if it cannot be loaded."""
+
+    def __init__(self, folder: Path) -> None:
+        if not folder.is_dir():
+            raise UsageError(f"{folder.name} has no tokenizer; export a folder, with an --out without extension.")
+        self._tuning = parse_tuning(read_exported_encoding(folder)["tune"])
+        self._tokenizer = load_tokenizer(str(folder))
+        options = _choose_precision(self._tuning.base)
+        if (folder / ADAPTER_CONFIG).exists():
+            self._module = _load_adapter(folder, options)
+        else:
+            self._module = load_files(import_library("transformers").AutoModelForCausalLM, str(folder), **options)
+        self._module.eval()
+
+    def answer(self, chat: Chat) -> str:
+        """Return the answer to a chat's last question, always with the most likely next token."""
+        asked = torch.tensor([encode_question(self._tokenizer, chat)], device=self._module.device)
+        length = asked.shape[1]
+        room = min(_NEW_TOKENS, getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS) - length)
+        if room <= 0:
+            raise DataError(f"A question has {length} tokens, which leaves the model no room to answer; shorten it.")
+        known = self._module.generation_config.eos_token_id
+        ends = [each for each in (*np.ravel(known).tolist(), self._tokenizer.eos_token_id) if each is not None]
+        with quietly():
+            tokens = self._module.generate(
+                input_ids=asked,
+                attention_mask=torch.ones_like(asked),
+                max_new_tokens=room,
+                do_sample=False,  # these replace the base's own settings
+                num_beams=1,
+                num_return_sequences=1,
+                repetition_penalty=1.0,
+                no_repeat_ngram_size=0,
+                eos_token_id=ends,
+            )[0, length:].tolist()
+        if tokens[-1] not in ends:
+            logger.warning("An answer is cut after %d tokens, because the model did not end it.", room)
+        return str(self._tokenizer.decode(tokens, skip_special_tokens=True)).strip()
+
+    def measure(self, chats: Sequence[Chat], sites: Sequence[str]) -> list[dict[str, Any]]:
+        """Return a row for all chats, and for each of several ``sites``. Loss and accuracy are those of the answers."""
+        encoded = encode_chats(self._tokenizer, chats, _limit_length(self._tuning, self._module.config))
+        for warning in encoded.warnings:
+            logger.warning("%s", warning)
+        scored = _score_each(self._module, encoded.examples)
+        by_site = defaultdict(list)
+        for index, sums in zip(encoded.kept, scored, strict=True):
+            by_site[sites[index]].append(sums)
+        parts = [("all", scored), *(sorted(by_site.items()) if len(set(sites)) > 1 else ())]
+        found = ((site, _summarise(part)) for site, part in parts)
+        return [
+            {"site": site, "examples": each.examples, "loss": each.loss, "accuracy": each.accuracy}
+            for site, each in found
+        ]

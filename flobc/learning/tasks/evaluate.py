@@ -1,0 +1,129 @@
+"""Measure an exported model on all examples of a party's own table or images."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+from torch import nn
+
+from flobc.errors import DataError
+from flobc.learning.data.chats import CHATS, read_chats, read_field
+from flobc.learning.data.image_folder import list_folder, list_image_warnings
+from flobc.learning.data.loader import describe_left_out, list_chat_files, number_classes, read_tables
+from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.site_results import measure_all
+from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
+from flobc.learning.data.task_uri import list_classes
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import Examples, Splits, concatenate
+from flobc.learning.tasks.chat_tuning import ExportedChatModel
+from flobc.learning.tasks.export_files import read_exported_encoding
+from flobc.learning.tasks.exported_model import ExportedModel
+from flobc.learning.tasks.own_data import choose_metrics
+from flobc.learning.tasks.training_overlap import Training, find_overlap
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Results:
+    """The ``rows`` of :func:`~flobc.learning.data.site_results.measure_all`, and ``notes`` that explain them.
+
+    ``test_rows`` are the same for the test examples of the data that has trained the model, if there is any.
+    """
+
+    rows: list[dict[str, Any]]
+    notes: list[str]
+    test_rows: list[dict[str, Any]]
+
+
+def evaluate_export(model: Path, data: Path, site_column: str = "", training: Training | None = None) -> Results:
+    """Return the results of an exported model on a table, a folder of tables, or a folder with images by class.
+
+    Each table of a folder is a site, and so is each value of ``site_column``. The loss has no class weights.
+    Data that is recognised from the ``training`` is logged as a warning.
+
+    **Raises** DataError if the model was not trained with ``--data``, or ``data`` is not what it was trained on.
+    """
+    if read_exported_encoding(model)["format"] == CHATS:
+        return _evaluate_chats(model, data, site_column)
+    exported = ExportedModel(model)
+    if exported.encoding["format"] == FORMAT:
+        scored, sites = _score_tables(exported, data, site_column)
+    else:
+        scored, sites = _score_pictures(exported, data, site_column)
+    classes = list_classes(exported.encoding)
+    metrics, notes = choose_metrics(exported.encoding, scored.labels)
+    loss = "cross_entropy" if classes else "mse"
+    task = TorchTask(model.name, _Passing, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
+    vector = task.initial_vector(0)
+    overlap = find_overlap(exported, training, data)
+    for warning in overlap.list_warnings():
+        logger.warning("%s", warning)
+    if overlap.unknown:
+        notes.append(f"FLoBC cannot tell whether examples of {', '.join(overlap.unknown)} trained this model")
+    test_rows = []
+    if tested := {name: splits for name, splits in overlap.trained.items() if len(splits.test)}:
+        test = concatenate([exported.score_examples(splits.test) for splits in tested.values()])
+        groups = np.concatenate([_name_tested(name, splits) for name, splits in tested.items()])
+        test_rows = measure_all(task, vector, test, None if sites is None else groups)
+    return Results(measure_all(task, vector, scored, sites), notes, test_rows)
+
+
+def _evaluate_chats(model: Path, data: Path, site_field: str) -> Results:
+    lines = read_chats(list_chat_files(data) or [data])
+    sites = read_field(lines, site_field) if site_field else [line.file for line in lines]
+    rows = ExportedChatModel(model).measure([line.chat for line in lines], sites)
+    return Results(rows, [f"FLoBC cannot tell whether examples of {data.name} trained this model"], [])
+
+
+def _name_tested(name: str, splits: Splits) -> npt.NDArray[np.str_]:
+    return np.full(len(splits.test), Path(name).stem) if splits.test_groups is None else splits.test_groups
+
+
+class _Passing(nn.PReLU):
+    """Returns its input. A task with this model computes the usual metrics from outputs that are already known."""
+
+    def __init__(self) -> None:
+        super().__init__(init=1.0)
+
+
+def _score_tables(
+    exported: ExportedModel, data: Path, site_column: str
+) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    """Return the model's outputs with the labels, and the site of each row."""
+    encoding = read_encoding(exported.encoding, "The model")
+    table = read_tables(data)
+    has_sites = len(set(table.files)) > 1
+    for name in filter(None, (encoding.label.name, site_column)):
+        if name not in table.columns:
+            raise DataError(f"{table.name} has no column {name!r}; it has {', '.join(list(table.columns)[:20])}.")
+    count = len(table)
+    table, _ = drop_unlabelled(table, encoding.label.name)
+    if len(table) < count:
+        logger.warning("left out: %d rows without %s", count - len(table), encoding.label.name)
+    scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_labels(table))
+    changes = encoding.describe_changes(table)
+    for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data") + changes:
+        logger.warning("%s", warning)
+    if site_column:
+        return scored, np.array([cell or "(missing)" for cell in table.columns[site_column]])
+    return scored, np.array(table.files) if has_sites else None
+
+
+def _score_pictures(
+    exported: ExportedModel, data: Path, site_column: str
+) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    listed = list_folder(data, site_column) if data.is_dir() else []
+    if not listed or not exported.encoding.get("pictures"):
+        raise DataError(f"{data} has no folder of images for each class, or the model was not trained on image files.")
+    for warning in list_image_warnings(data, listed):
+        logger.warning("%s", warning)
+    labels = number_classes(data.name, np.array([each.label for each in listed]), exported.encoding["classes"])
+    scored = Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)
+    return scored, np.array([each.site for each in listed]) if site_column else None

@@ -1,0 +1,128 @@
+"""Tasks that classify images: scikit-learn's digits, MNIST and Fashion-MNIST.
+
+The 1,797 digits of 8x8 pixels come with scikit-learn and need no download. MNIST and Fashion-MNIST are read from the
+data directory.
+
+**Source**: Alpaydin and Kaynak, UCI 1998; LeCun, Cortes and Burges 1998; Xiao, Rasul and Vollgraf 2017.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.mnist_files import find_idx, read_digit_json, read_idx_pair, require_image_set
+from flobc.learning.data.partitioning import split_stratified, split_three_ways
+from flobc.learning.frameworks.pytorch.model_factory import ModelBuilder
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.learning.tasks.fashion_variants import VARIANTS
+from flobc.learning.tasks.models import (
+    build_centred_softmax,
+    build_mlp,
+    build_paper_cnn,
+    build_resnet18,
+    build_small_cnn,
+    build_softmax,
+)
+from flobc.text.did_you_mean import suggest
+
+_SMALL: dict[str, ModelBuilder] = {
+    "cnn": build_small_cnn,
+    "mlp": partial(build_mlp, 64, (64,), 10),
+    "softmax": build_centred_softmax,
+}
+_LARGE: dict[str, ModelBuilder] = {
+    "cnn": build_paper_cnn,
+    "mlp": partial(build_mlp, 28 * 28, (128,), 10),
+    "softmax": partial(build_softmax, 28 * 28, 10),
+    "resnet18": partial(build_resnet18, channels_in=1),
+}
+
+
+def load_digits(source: DataSource) -> Splits:
+    """Load the 1,797 digits, of which 1,257 are for training. No data directory is needed."""
+    del source
+    pixels, labels = _read_bundled_table()
+    features = (pixels / 16.0).astype(np.float32).reshape(-1, 1, 8, 8)
+    return split_three_ways(Examples(features, labels.astype(np.int64)), 270, 270)
+
+
+def _read_bundled_table() -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float64]]:
+    """Read scikit-learn's file directly, because importing the library takes two seconds."""
+    package_spec = importlib.util.find_spec("sklearn")
+    if package_spec is None or not package_spec.submodule_search_locations:
+        raise ModuleNotFoundError("No module named 'sklearn'", name="sklearn")
+    path = Path(package_spec.submodule_search_locations[0]) / "datasets" / "data" / "digits.csv.gz"
+    try:
+        table = np.loadtxt(path, delimiter=",")
+    except OSError as error:
+        raise DataError(f"scikit-learn is installed without its digits: {error}; reinstall it.") from error
+    return table[:, :-1], table[:, -1]
+
+
+def load_images(name: str, source: DataSource) -> Splits:
+    """Load the data set ``name`` from ``DIRECTORY/name``, or else from the system's data sets.
+
+    - IDX files contain an official test set. A sixth of their training set becomes validation data.
+    - JSON files (``digits/0.json`` to ``digits/9.json``) have no test set. A tenth of the examples becomes validation
+      data, and another tenth test data.
+
+    All parts are stratified and the same for every seed.
+
+    **Raises** DataError if the directory or the data set is missing or malformed.
+    """
+    directory = require_image_set(name, source.directory)
+    if find_idx(directory, "train-images-idx3-ubyte") is not None:
+        return _load_idx(directory)
+    if (directory / "digits").is_dir():
+        examples = read_digit_json(directory / "digits")
+        return split_three_ways(examples, len(examples) // 10, len(examples) // 10)
+    raise DataError(
+        f"There is no {name} in {directory.parent}; run: flobc data fetch {name} --data-dir {directory.parent}"
+    )
+
+
+def _load_idx(directory: Path) -> Splits:
+    learning = read_idx_pair(directory, "train")
+    test = read_idx_pair(directory, "t10k")
+    validation = len(learning) // 6
+    train_part, validation_part = split_stratified(learning, (len(learning) - validation, validation))
+    return Splits(train_part, validation_part, test)
+
+
+def list_models(name: str) -> tuple[str, ...]:
+    """Return the models and variants of ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
+    variants = [variant.partition(":")[2] for variant in VARIANTS if variant.startswith(f"{name}:")]
+    return (*(_SMALL if name == "digits" else _LARGE), *variants)
+
+
+def build_image_task(name: str, model: str) -> TorchTask:
+    """Return the task ``digits``, ``mnist`` or ``fashion-mnist`` with this model.
+
+    If ``model`` is empty, the task uses its default model. **Raises** UsageError if the task has no such model.
+    """
+    if variant := VARIANTS.get(f"{name}:{model}"):
+        return variant
+    is_small = name == "digits"
+    models = _SMALL if is_small else _LARGE
+    first = next(iter(models))
+    chosen = model or next(iter(models))
+    known = list_models(name)
+    if chosen not in known:
+        raise UsageError(f"The task {name} has no model {model!r}{suggest(model, known)} Use {', '.join(known)}.")
+    # Adam and batches of 32 for one epoch, like the published prototype.
+    settings = TrainSettings(optimizer="adam", learning_rate=0.001, batch_size=32, epochs=1)
+    return TorchTask(
+        name=name if chosen == first else f"{name}:{chosen}",
+        build_model=models[chosen],
+        load_splits=load_digits if is_small else partial(load_images, name),
+        default_settings=replace(settings, learning_rate=0.005, batch_size=16, epochs=3) if is_small else settings,
+        input_shape=(1, 8, 8) if is_small else (1, 28, 28),
+    )

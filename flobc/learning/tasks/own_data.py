@@ -1,0 +1,379 @@
+"""The task ``data:PATH?label=COLUMN``: learn from a person's own table, images or arrays, without any code.
+
+The options after ``?`` are separated by ``&``; :class:`~flobc.learning.data.task_uri.TaskUri` lists them. The path is
+searched in the data directory, and then in the working directory.
+
+The model has a frozen tensor with the encoding of the data as text. The genesis holds its digest, so a party that
+encodes its data in another way cannot start, and an exported model says itself how to use it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.chats import CHATS
+from flobc.learning.data.loader import (
+    TABLES,
+    UNBALANCED,
+    DataOptions,
+    LoadedData,
+    TableRows,
+    build_data_options,
+    describe_left_out,
+    find_most_frequent,
+    load_own,
+    read_schema,
+)
+from flobc.learning.data.table_encoding import read_encoding
+from flobc.learning.data.task_uri import (
+    CHAT_KIND,
+    ENCODING,
+    IMAGE_MODELS,
+    TABLE_MODELS,
+    TEXT_MODEL,
+    TUNINGS,
+    TaskUri,
+    format_encoding,
+    is_pretrained,
+    list_classes,
+    require_private_encoding,
+    resolve,
+)
+from flobc.learning.frameworks.pytorch.batches import Batch
+from flobc.learning.frameworks.pytorch.model_factory import find_other_frozen, read_vector
+from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES
+from flobc.learning.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
+from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.task_api.capabilities import Suggestions
+from flobc.learning.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
+from flobc.learning.tasks.default_training import (
+    HIDDEN,
+    IMAGE_LEARNING_RATE,
+    NUMBER_LEARNING_RATE,
+    SETTINGS,
+    suggest_training,
+)
+from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
+from flobc.learning.tasks.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
+from flobc.learning.tasks.pretrained import (
+    IMAGES,
+    TEXTS,
+    PretrainedModel,
+    arrange_batches,
+    choose_settings,
+)
+from flobc.learning.tasks.rare_classes import (
+    build_ranking_metrics,
+    build_weighted_objective,
+    compute_class_weights,
+    describe_missed_classes,
+)
+from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.text.did_you_mean import suggest
+
+logger = logging.getLogger(__name__)
+
+
+def _compute_absolute_error(scale: float, _estimator: Any, scores: Array, labels: Array) -> float:
+    """Return the mean absolute error in the label's own unit. ``scale`` is the one that standardised the label."""
+    return scale * float(np.abs(scores - labels).mean(dtype=np.float64))
+
+
+class DataTask(TorchTask):
+    """A task whose model, loss and encoding follow from the data that it loads."""
+
+    def __init__(self, options: TaskUri) -> None:
+        settings = choose_settings(options.tune) if is_pretrained(options.model) else SETTINGS
+        super().__init__(str(options), self._build_module, self._load_splits, settings)
+        self._pretrained: PretrainedModel | None = None
+        self._kept: Mapping[str, Any] | None = None
+        self._options = options
+        self._data: LoadedData | None = None
+        self._table: tuple[Path, DataOptions] | None = None
+        self._notes: tuple[str, ...] = ()
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """Sentences about the data that was loaded, for people."""
+        return self._notes
+
+    @property
+    def has_own_loop(self) -> bool:
+        """False for all these models. To ask the module, the data would have to be loaded."""
+        return False
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return the settings that suit the model."""
+        options = self._options
+        if is_pretrained(options.model):  # it converges in a few rounds, and momentum overshoots
+            return Suggestions({"server_optimizer": "none"})
+        # Settings are chosen before any data is read, so only the name can tell.
+        is_table = bool(options.label or options.schema) or options.path.lower().endswith(TABLES)
+        return Suggestions(without_privacy=suggest_training(is_table=is_table))
+
+    def model_info(self) -> ModelInfo:
+        """Return the module's tensors, and a learning rate if the data needs a lower one than the default."""
+        with self._lock:
+            if self._info is None:
+                self._info = replace(super().model_info(), learning_rate=_choose_learning_rate(self.get_encoding()))
+            return self._info
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """Return how the data is encoded, and the name of the model.
+
+        This comes from an existing model or the schema, if there is one. Otherwise **raises** DataError if the data
+        cannot be loaded.
+        """
+        with self._lock:
+            if (known := self._find_known(self._source)) is not None:
+                return known
+            if self._data is None and self._options.schema:
+                encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
+            else:
+                if self._data is None:
+                    self.load(self._source)
+                assert self._data is not None
+                encoding = self._data.encoding
+            whole = {**encoding, "model": self._choose_model(encoding)}
+            if is_pretrained(self._options.model):
+                whole["tune"] = self._options.tune or TUNINGS[0]
+                if self._options.size:
+                    whole["image_size"] = int(self._options.size)
+            return whole
+
+    def get_chain_metric(self) -> ChainMetric:
+        """Return the first metric of :func:`choose_metrics`, for which the encoding suffices."""
+        return ACCURACY if list_classes(self.get_encoding()) else R2
+
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
+        self._kept = encoding
+
+    def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
+        """Return the encoding of the existing model, or None. **Raises** UsageError if options ask for another one."""
+        options = self._options
+        if self._kept is None and options.start_from:
+            path = resolve(options.start_from, source.directory)
+            known = read_exported_encoding(path)
+            is_large = is_pretrained(known["model"])
+            if is_large and path.is_dir():
+                raise UsageError(f"{path} is a folder for transformers; start from an export as a .safetensors file.")
+            asked = (options.model, options.tune or TUNINGS[0]) if is_large else (options.model or known["model"], None)
+            if asked != (known["model"], known.get("tune")):
+                tune = f" and tune {known['tune']}" if is_large else ""
+                raise UsageError(f"{path.name} was trained with model {known['model']}{tune}; give the same.")
+            self._kept = known
+        return self._kept
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return an untrained model, or the exported one that the task starts from. **Shapes**: (D,)."""
+        if not self._options.start_from:
+            return super().initial_vector(seed)
+        info = self.model_info()
+        module = self._factory.build_anew(seed=0)
+        load_exported_tensors(resolve(self._options.start_from, self._source.directory), module)
+        if (name := find_other_frozen(module, info)) is not None:
+            raise UsageError(f"{self._options.start_from} has another {name} than its pretrained model has now.")
+        return read_vector(module, info)
+
+    def _find_tokenizer(self) -> Any:
+        """Return a tokenizer that cuts texts where the training does. Images keep the model's own processor."""
+        return self._pretrained.tokenizer if self._pretrained is not None and has_text(self.get_encoding()) else None
+
+    def _find_pretrained(self, source: DataSource) -> PretrainedModel | None:
+        with self._lock:
+            if self._pretrained is None and is_pretrained(self._options.model):
+                size = int(self._options.size or (self._find_known(source) or {}).get("image_size", 0))
+                self._pretrained = PretrainedModel(self._options.model, source.directory, size)
+            return self._pretrained
+
+    def require_gradients(self) -> None:
+        """Check also that no example affects how the others are encoded. **Raises** UsageError.
+
+        A pretrained model prepares each image or chat by itself.
+        """
+        if not is_pretrained(self._options.model) or "columns" in self.get_encoding():
+            require_private_encoding(self._options)
+        super().require_gradients()
+
+    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
+        if not is_pretrained(self._options.model):
+            return batches
+        return arrange_batches(batches, TEXTS if has_text(self.get_encoding()) else IMAGES, per_pass)
+
+    def _load_few(self) -> Examples:
+        """Return a few examples. A party with only the encoding for a pretrained model gets made-up ones."""
+        try:
+            return super()._load_few()
+        except DataError:
+            pretrained = self._find_pretrained(self._source)
+            is_known = self._options.schema or self._find_known(self._source)
+            if pretrained is None or not is_known:
+                raise
+        encoding = self.get_encoding()
+        classes = list_classes(encoding)
+        labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
+        self._set_objective(classes, labels)
+        if has_text(encoding):
+            return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
+        return Examples({"pixel_values": np.random.default_rng(0).normal(size=(2, *encoding["shape"]))}, labels)
+
+    def _load_splits(self, source: DataSource) -> Splits:
+        options = self._options
+        data_options = replace(build_data_options(options, source.directory), encoding=self._find_known(source))
+        pretrained = self._find_pretrained(source)
+        if pretrained is not None:
+            data_options = replace(data_options, encode_picture=pretrained.encode_picture)
+        path = resolve(options.path, source.directory)
+        data = load_own(path, data_options)
+        if data.encoding["format"] == CHATS:
+            raise UsageError(f"{path.name} holds chats; add kind={CHAT_KIND} to the task's name, or use --data.")
+        self._choose_model(data.encoding)
+        with self._lock:
+            if pretrained is not None and has_text(data.encoding):
+                data = _tokenize(data, pretrained)
+            if self._data is None:  # a task may load its data several times
+                for warning in (*describe_left_out(path), *data.warnings):
+                    logger.warning("%s", warning)
+            self._data = replace(data, training=None, rows=None)
+            self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
+            classes = list_classes(data.encoding)
+            labels = data.splits.train.labels
+            self.metrics, notes = choose_metrics(data.encoding, labels)
+            self._notes = (
+                *data.notes,
+                *self._set_objective(classes, labels),
+                *notes,
+                *self._describe_start(),
+            )
+        return data.splits
+
+    def _describe_start(self) -> Iterator[str]:
+        options = self._options
+        if options.start_from:
+            yield f"starts from {options.start_from}; test examples on which it was trained flatter it"
+
+    def read_rows(self) -> TableRows | None:
+        """Read the loaded table again, or return None for other data. Its texts are too large to keep in each node."""
+        return None if self._table is None else load_own(*self._table).rows
+
+    def _set_objective(self, classes: Sequence[str], labels: Array) -> list[str]:
+        """Choose the loss for these training labels, and return notes about it. **Raises** UsageError."""
+        if not self._options.class_weight:
+            self._objective = OBJECTIVES["cross_entropy" if classes else "mse"]
+            return []
+        weights = compute_class_weights(self._options.class_weight, classes, labels)
+        self._objective = build_weighted_objective(weights)
+        shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
+        return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return a warning if the model ``vector``, of shape (D,), misses a class or is no better than a constant."""
+        classes = list_classes(self.get_encoding())
+        missed = []
+        if classes and len(test) and test.labels.ndim == 1:
+            is_weighted = bool(self._options.class_weight)
+            found = self._compare_with_constant(vector, test).count_found()
+            missed = describe_missed_classes(
+                found, test.labels, classes, is_weighted=is_weighted, is_private=is_private
+            )
+        return missed or super().list_advice(vector, test)
+
+    def _choose_model(self, encoding: Mapping[str, Any]) -> str:
+        """Return the name of the model. **Raises** UsageError if it cannot read data with this encoding."""
+        chosen = self._options.model
+        if is_pretrained(chosen) and "columns" in encoding and not has_text(encoding):
+            raise UsageError(f"The schema has no text for {chosen}; write one with flobc data describe --text COLUMN.")
+        if is_pretrained(chosen):
+            return chosen
+        if has_text(encoding):
+            raise UsageError(f"The schema has a text, which needs a pretrained model, such as --model {TEXT_MODEL}.")
+        models = IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else TABLE_MODELS
+        if chosen not in ("", *models):
+            raise UsageError(
+                f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}, or a pretrained "
+                "model as OWNER/NAME."
+            )
+        return chosen or models[0]
+
+    def _build_module(self) -> nn.Module:
+        return build_module(self.get_encoding(), self._find_pretrained(self._source))
+
+
+def _choose_learning_rate(encoding: Mapping[str, Any]) -> float | None:
+    if is_pretrained(encoding["model"]):
+        return None
+    if not list_classes(encoding):
+        return NUMBER_LEARNING_RATE
+    return None if encoding["model"] in TABLE_MODELS else IMAGE_LEARNING_RATE
+
+
+def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
+    """Return the data with tokens instead of texts, and with a note if texts are cut."""
+    texts = {name: getattr(data.splits, name) for name in ("train", "validation", "test")}
+    inputs = {name: pretrained.encode_texts(part.features) for name, part in texts.items()}
+    parts: dict[str, Any] = {name: Examples(inputs[name], part.labels) for name, part in texts.items()}
+    notes = pretrained.describe_cuts(inputs.values())
+    return replace(data, splits=replace(data.splits, **parts), notes=(*data.notes, *notes))
+
+
+def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics, list[str]]:
+    """Return the metrics that fit these labels, and notes about them."""
+    classes = list_classes(encoding)
+    if not classes:
+        scale = encoding["target"][1] if "target" in encoding else encoding["label"].get("scale", 1.0)
+        note = "r2 is 1 for a perfect model and 0 for the mean of the labels; mae is the mean error in the label's unit"
+        return {"r2": "r2", "mae": partial(_compute_absolute_error, scale)}, [note]
+    if not len(labels) or labels.ndim != 1:
+        return (), []
+    share, frequent = find_most_frequent(labels)
+    metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
+    notes = []
+    if share > UNBALANCED:
+        metrics["balanced_accuracy"] = "balanced_accuracy"
+    if len(classes) == 2:
+        metrics |= build_ranking_metrics(1 - frequent)
+        notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
+    return metrics, notes
+
+
+def has_text(encoding: Mapping[str, Any]) -> bool:
+    """Return whether this is the encoding of a table with a column for a pretrained model."""
+    return any(column["kind"] == "text" for column in encoding.get("columns", ()))
+
+
+def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None = None) -> nn.Module:
+    """Return the first model for data with this encoding, which it holds as the tensor ``encoding``."""
+    if pretrained is None:
+        module = _build_untrained(encoding)
+    else:
+        outputs = list_classes(encoding) or [encoding["label"]["name"]]
+        module = pretrained.build_module(TEXTS if has_text(encoding) else IMAGES, outputs, encoding["tune"])
+    return add_encoding(module, encoding)
+
+
+def add_encoding(module: nn.Module, encoding: Mapping[str, Any]) -> nn.Module:
+    """Return the module with the frozen tensor ``encoding``."""
+    module.register_buffer(ENCODING, torch.frombuffer(bytearray(format_encoding(encoding)), dtype=torch.uint8))
+    return module
+
+
+def _build_untrained(encoding: Mapping[str, Any]) -> nn.Module:
+    shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
+    outputs = len(list_classes(encoding)) or 1
+    size = int(np.prod(shape))
+    if encoding["model"] == "cnn":
+        return build_image_cnn(outputs, *shape)
+    if encoding["model"] == "resnet18":
+        return build_resnet18(outputs, shape[0])
+    return build_softmax(size, outputs) if encoding["model"] == "linear" else build_mlp(size, HIDDEN, outputs)

@@ -1,0 +1,83 @@
+"""Predict with an exported model, which holds the encoding of its data."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import torch
+
+from flobc.errors import DataError
+from flobc.learning.data.chats import CHATS, read_chats
+from flobc.learning.data.image_folder import ImageFile, is_picture, list_image_warnings
+from flobc.learning.data.loader import describe_left_out, list_chat_files, read_tables
+from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.table_encoding import FORMAT, read_encoding
+from flobc.learning.tasks.chat_tuning import ExportedChatModel
+from flobc.learning.tasks.export_files import read_exported_encoding
+from flobc.learning.tasks.exported_model import ExportedModel
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Predictions:
+    """The inputs as columns of text, and for each row the predicted label.
+
+    ``probabilities`` has each class's probability in each row, by the name of the class. It is None for numbers.
+    """
+
+    columns: Mapping[str, Sequence[str]]
+    label: str
+    values: Sequence[str]
+    probabilities: Mapping[str, Sequence[float]] | None
+
+
+def predict(model: Path, data: Path) -> Predictions:
+    """Predict the rows of tables, the answers of chats, or images: one file, or all in a folder.
+
+    ``model`` is a file or folder that ``flobc model export`` wrote. Columns that seem to have other codes or units than
+    in training are logged as warnings.
+
+    **Raises** DataError if the model does not say how its data is encoded, or ``data`` is not what it was trained on.
+    """
+    if read_exported_encoding(model)["format"] == CHATS:
+        chats = [line.chat for line in read_chats(list_chat_files(data) or [data], needs_answer=False)]
+        questions = [str(chat.question[-1].get("content")) for chat in chats]
+        return Predictions({"question": questions}, "answer", list(map(ExportedChatModel(model).answer, chats)), None)
+    exported = ExportedModel(model)
+    if exported.encoding["format"] != FORMAT:
+        files = sorted(filter(is_picture, data.rglob("*"))) if data.is_dir() else [data]
+        if not exported.encoding.get("pictures") or not files:
+            raise DataError(
+                f"{data} holds no image, or the model was not trained on image files. Check both paths. If the model "
+                "was trained on arrays, use it from Python."
+            )
+        for warning in list_image_warnings(data, [ImageFile(file, str(file), "") for file in files]):
+            logger.warning("%s", warning)
+        names = [str(file.relative_to(data) if data.is_dir() else file.name) for file in files]
+        return _answer({"file": names}, "class", exported.encoding["classes"], exported.score_pictures(files))
+    encoding = read_encoding(exported.encoding, str(model))
+    table = read_tables(data)
+    outputs = exported.score_rows(encoding.encode(table))
+    label = encoding.label
+    # The label is no input, so its cells may be anything.
+    features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
+    changes = encoding.describe_changes(table)
+    for warning in describe_left_out(data) + compare_with_schema(features, encoding, "the training data") + changes:
+        logger.warning("%s", warning)
+    columns = table.columns
+    if len(set(table.files)) > 1:
+        columns = {"source file" if "file" in columns else "file": table.files, **columns}
+    return _answer(columns, label.name, label.classes, outputs if label.classes else outputs * label.scale + label.mean)
+
+
+def _answer(
+    columns: Mapping[str, Sequence[str]], label: str, classes: Sequence[str], outputs: torch.Tensor
+) -> Predictions:
+    if not classes:
+        return Predictions(columns, label, [f"{value:.6g}" for value in outputs[:, 0].tolist()], None)
+    probabilities = dict(zip(classes, outputs.double().softmax(1).T.tolist(), strict=True))
+    return Predictions(columns, label, [classes[index] for index in outputs.argmax(1).tolist()], probabilities)

@@ -1,0 +1,122 @@
+"""Train and judge classifiers of data in which some classes are rare: class weights, rankings, and advice."""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from flobc.errors import UsageError
+from flobc.learning.data.task_uri import BALANCED
+from flobc.learning.frameworks.pytorch.objectives import Objective, find_scores
+from flobc.learning.frameworks.pytorch.reported_metrics import Array, Scorer
+from flobc.text.did_you_mean import suggest
+
+_RARE = 0.25
+"""A class is rare if it has at most this many examples per example of the most frequent class."""
+_FEWEST_TESTED = 5
+"""With fewer test examples of a class, a good model may miss most of them by chance."""
+_SHOWN = 3
+
+
+def compute_class_weights(text: str, classes: Sequence[str], labels: Array) -> tuple[float, ...]:
+    """Return the weight of each class, for ``balanced`` or a text such as ``fraud=20,normal=0.5``.
+
+    ``balanced`` gives all classes in ``labels`` the same total weight, like scikit-learn. Other classes get 1.
+
+    **Shapes**: ``labels`` (N,), the class numbers of the training data. **Raises** UsageError.
+    """
+    if not classes or labels.ndim != 1:
+        raise UsageError("--class-weight needs data with one class per example; leave it out.")
+    if text == BALANCED:
+        counts = np.bincount(labels, minlength=len(classes)).tolist()
+        present = sum(map(bool, counts))
+        return tuple(len(labels) / (present * count) if count else 1.0 for count in counts)
+    weights = dict.fromkeys(classes, 1.0)
+    for item in text.split(","):
+        name, equals, number = map(str.strip, item.rpartition("="))
+        try:
+            weight = float(number)
+        except ValueError:
+            weight = math.nan
+        if not equals or not 0 < weight < math.inf:
+            raise UsageError(
+                f"--class-weight takes {BALANCED}, or classes with weights above 0 such as '{classes[-1]}=10', not "
+                f"{item!r}."
+            )
+        if name not in weights:
+            raise UsageError(
+                f"The data has no class {name!r}{suggest(name, classes)} Give --class-weight one of: "
+                f"{', '.join(classes[:10])}."
+            )
+        weights[name] = weight
+    return tuple(weights.values())
+
+
+def build_weighted_objective(weights: tuple[float, ...]) -> Objective:
+    """Return the cross entropy in which each example counts by the weight of its class."""
+    return Objective(partial(_compute_weighted_loss, weights), answers="classes")
+
+
+def _compute_weighted_loss(weights: tuple[float, ...], outputs: Any, labels: Tensor) -> Tensor:
+    # Torch's own mean divides by the batch's weights. That would cancel them in a batch of one class or one example.
+    scores = find_scores(outputs)
+    weight = torch.tensor(weights, dtype=scores.dtype, device=scores.device)
+    return functional.cross_entropy(scores, labels, weight, reduction="none").mean()
+
+
+def build_ranking_metrics(positive: int) -> dict[str, Scorer]:
+    """Return ``roc_auc`` and ``average_precision`` for two classes, of which ``positive`` is the one to find.
+
+    Both are NaN if the test set lacks one of the classes.
+    """
+    return {name: partial(_score_ranking, name, positive) for name in ("roc_auc", "average_precision")}
+
+
+def _score_ranking(name: str, positive: int, estimator: Any, scores: Array, labels: Array) -> float:
+    from sklearn.metrics import average_precision_score, roc_auc_score  # noqa: PLC0415 - takes seconds
+
+    del estimator
+    if len(np.unique(labels)) < 2:
+        return math.nan
+    # The margin ranks like the probability, but confident answers are not all rounded to 1.
+    margins = scores[:, positive] - scores[:, 1 - positive]
+    return float((roc_auc_score if name == "roc_auc" else average_precision_score)(labels == positive, margins))
+
+
+def describe_missed_classes(
+    found: Sequence[int], labels: Array, classes: Sequence[str], *, is_weighted: bool, is_private: bool
+) -> list[str]:
+    """Return a warning with advice if a model always answers the same, or misses most examples of a rare class.
+
+    ``found`` counts the correct answers by class. **Shapes**: the test set's ``labels`` (N,).
+    """
+    counts = {label: count for label, count in enumerate(np.bincount(labels).tolist()) if count}
+    rare = [label for label, count in counts.items() if count <= _RARE * max(counts.values())]
+    answered = [label for label in counts if found[label]]
+    missed = [label for label in rare if counts[label] >= _FEWEST_TESTED and 2 * found[label] < counts[label]]
+    if len(counts) > 1 and len(answered) == 1 and found[answered[0]] == counts[answered[0]]:
+        name = classes[answered[0]]
+        problem = f"always answers {name!r} on the test set" if len(classes) == 2 else f"finds no class but {name!r}"
+    elif missed:
+        shown = [f"{found[label]} of the {counts[label]} test examples of {classes[label]!r}" for label in missed]
+        problem = f"finds only {', '.join(shown[:_SHOWN])}{', ...' if len(shown) > _SHOWN else ''}"
+    else:
+        return []
+    advice = "other weights" if is_weighted else f"--class-weight {BALANCED}" if rare else "another --learning-rate"
+    if is_private:
+        # Balanced weights are refused, and clipping undoes weights above 1.
+        frequent = max(counts, key=counts.__getitem__)
+        weight = f"--class-weight {shlex.quote(f'{classes[frequent]}={min(counts.values()) / counts[frequent]:.2g}')}"
+        advice = f"{advice if is_weighted else weight}, a larger --dp-epsilon"
+    return [
+        f"The model {problem}. Try {advice} or more --rounds, or choose your own threshold for the probabilities "
+        "that flobc model predict gives."
+    ]

@@ -1,0 +1,178 @@
+"""Find the task that ``--task`` names, either a shipped task with options or ``package.module:object``."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import shlex
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from flobc.errors import UsageError
+from flobc.extras import explaining_missing_extras, require_extras
+from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_api.capabilities import validate_capabilities
+from flobc.learning.task_api.task import Task, TrainSettings
+from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
+from flobc.learning.user_code.importing import find_code, import_module, import_object, read_source
+from flobc.learning.user_code.plugins import read_arguments
+from flobc.text.did_you_mean import suggest
+
+_METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
+_FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
+
+
+def _build_sites(name: str, options: str) -> Task:
+    require_extras("torch", "data")
+    from flobc.learning.tasks.simulated_sites import SimulatedSites, SiteOptions  # noqa: PLC0415 - loads torch
+
+    return SimulatedSites(f"{name}:{options}", name, SiteOptions(**read_arguments(options, SiteOptions, "task")))
+
+
+def _build_images(name: str, model: str) -> Task:
+    if "=" in model:
+        return _build_sites(name, model)
+    require_extras("torch")
+    from flobc.learning.tasks.image_classification import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
+
+    return build_image_task(name, model)
+
+
+def _build_synthetic(options: str) -> Task:
+    name = f"synthetic:{options}" if options else "synthetic"
+    return build_synthetic_task(SyntheticOptions(**read_arguments(options, SyntheticOptions, "synthetic task")), name)
+
+
+def split_flower_name(text: str) -> tuple[str, str]:
+    """Return the folder and the changes to the configuration in ``PATH key=value key=value``."""
+    match = _FLOWER_NAME.fullmatch(text)
+    return (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
+
+
+def _build_flower(text: str) -> Task:
+    from flobc.learning.frameworks.flower.task import build_flower_task  # noqa: PLC0415 - loads torch
+
+    return build_flower_task(*split_flower_name(text))
+
+
+def split_script_name(text: str) -> tuple[str, list[str]]:
+    """Return the file and the arguments in ``FILE ARGUMENT...``, as a shell splits them. **Raises** UsageError."""
+    try:
+        file, *arguments = shlex.split(text) or [""]
+    except ValueError as error:
+        raise UsageError(f"The script's command {text!r} cannot be read ({error}); check its quotes.") from error
+    if not file.endswith(".py"):
+        raise UsageError(
+            f"{SCRIPT}: must be followed by a Python file, not {file!r}; a launcher belongs into FLOBC_LAUNCHER."
+        )
+    return file, arguments
+
+
+def _build_script(text: str) -> Task:
+    require_extras("torch")
+    from flobc.learning.frameworks.script.task import ScriptTask  # noqa: PLC0415 - few commands need it
+
+    file, arguments = split_script_name(text)
+    return ScriptTask(Path(file), arguments)
+
+
+def _build_own(options: str) -> Task:
+    parsed = parse_data_name(options)
+    require_extras("torch", "data")
+    from flobc.learning.tasks.chat_tuning import ChatTask  # noqa: PLC0415 - as above
+    from flobc.learning.tasks.own_data import DataTask  # noqa: PLC0415 - as above
+
+    return ChatTask(parsed) if parsed.has_chats else DataTask(parsed)
+
+
+_SHIPPED: dict[str, Callable[[str], Task]] = {
+    **{name: partial(_build_images, name) for name in ("digits", "mnist", "fashion-mnist")},
+    "synthetic": _build_synthetic,
+}
+_FLOWER = "flower"
+SCRIPT = "script"
+
+
+def shipped_names() -> tuple[str, ...]:
+    """Return the names of the tasks that come with FLoBC."""
+    return tuple(_SHIPPED)
+
+
+@explaining_missing_extras()
+def get_task(text: str) -> Task:
+    """Return the task that a name means, as ``--task`` does.
+
+    Args:
+        text: ``digits``, ``mnist:mlp`` and ``synthetic:examples=500,classes=3`` are shipped tasks with options.
+            ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
+            folder. ``package.module:object`` is imported; the module may be in the working directory.
+            ``folder/mine.py`` is the file's only task, and ``folder/mine.py:object`` any.
+            ``script:train.py --epochs 3`` is a script that calls ``federate``, with its arguments.
+
+    **Raises** UsageError if there is no such task. The message suggests the most similar name.
+
+    Examples:
+        >>> from flobc import get_task
+        >>> get_task("digits:softmax").model_info().size
+        650
+    """
+    name, _, rest = text.partition(":")
+    if name in _SHIPPED:
+        return _SHIPPED[name](rest)
+    if name == _FLOWER:
+        return _build_flower(rest)
+    if name == SCRIPT:
+        return _build_script(rest)
+    if name == PREFIX and ":" in text:
+        return _build_own(rest)
+    if name.endswith(".py"):
+        return _import_file(Path(name), rest)
+    # A mistyped shipped name with options looks like a module.
+    if ":" in text and (suggest(name, shipped_names()) == "." or name in sys.modules or find_code(name, Path.cwd())):
+        return _import_task(name, rest, Path.cwd())
+    if text and Path(text).exists():
+        raise UsageError(f"{text!r} is no task but a path; to train on your own data, use --data {text}.")
+    raise UsageError(
+        f"There is no task {text!r}{suggest(name, shipped_names())} "
+        f"Choose one of {', '.join(_SHIPPED)}, or give your own file, such as mine.py or package.module:object, or a "
+        "Flower app, such as flower:PATH."
+    )
+
+
+def _import_file(path: Path, attribute: str) -> Task:
+    """Return a task of a Python file. Its folder is searched for imports, as if Python ran the file."""
+    if not path.is_file():
+        raise UsageError(f"There is no file {path.absolute()}; check the path.")
+    source = read_source(path)
+    if re.search(rb"\bfederate\(", source) and b"def federate(" not in source:  # importing would run its training
+        raise UsageError(f"{path} is a training script; name it as {SCRIPT}:{path}.")
+    folder = path.absolute().parent
+    if attribute:
+        return _import_task(path.stem, attribute, folder)
+    namespace = vars(import_module(path.stem, folder))
+    names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
+    if len({id(namespace[name]) for name in names}) == 1:
+        return _check_task(namespace[names[0]], f"{path}:{names[0]}")
+    which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see `flobc docs own-model`"
+    raise UsageError(f"The file {path} defines {which}.")
+
+
+def _import_task(module: str, attribute: str, folder: Path) -> Task:
+    return _check_task(import_object(module, attribute, folder), f"{module}:{attribute}")
+
+
+def _check_task(candidate: object, path: str) -> Task:
+    """Return ``candidate`` if it is a task. **Raises** UsageError that lists what is missing."""
+    if inspect.isclass(candidate):
+        raise UsageError(f"{path} is a class; give an object made from it, such as task = {candidate.__name__}(...).")
+    missing = [name for name in _METHODS if not callable(getattr(candidate, name, None))]
+    if not isinstance(getattr(candidate, "name", None), str):
+        missing.append("name")
+    if not isinstance(getattr(candidate, "default_settings", None), TrainSettings):
+        missing.append("default_settings")
+    if missing or not isinstance(candidate, Task):
+        raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see `flobc docs own-model`.")
+    validate_capabilities(candidate)
+    return candidate

@@ -1,0 +1,123 @@
+"""Find the code of a task, whose digest a genesis holds (CHAIN-30).
+
+``flobc/learning/user_code/importing.py`` says what belongs to it.
+"""
+
+from __future__ import annotations
+
+import logging
+import tomllib
+from pathlib import Path
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.task_uri import PREFIX, validate_paths
+from flobc.learning.task_api.task import Task
+from flobc.learning.tasks.registry import SCRIPT, get_task, shipped_names, split_flower_name, split_script_name
+from flobc.learning.user_code.importing import (
+    Code,
+    collect,
+    find_code,
+    find_package,
+    list_files,
+    list_unmet,
+    read_source,
+)
+
+logger = logging.getLogger(__name__)
+
+PROJECT = "pyproject.toml"
+
+
+def find_task_code(text: str, directory: Path | None = None) -> Code | None:
+    """Return the code of the task with this name. Relative paths start at ``directory`` (default: the working one).
+
+    The result is None for a task that is part of FLoBC, and if the name leads to no file.
+
+    **Raises** DataError if a file cannot be read.
+    """
+    directory = directory or Path.cwd()
+    name, colon, rest = text.partition(":")
+    if name in (*shipped_names(), PREFIX):
+        return None
+    if name == SCRIPT:
+        return find_code(split_script_name(rest)[0], directory)
+    if name == "flower":
+        return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
+    return find_code(name, directory) if colon or name.endswith(".py") else None
+
+
+def compute_code_digest(text: str) -> bytes:
+    """Return the digest of a task's code, or no bytes if it has no code of its own. **Raises** DataError."""
+    code = find_task_code(text)
+    return b"" if code is None else code.compute_digest()
+
+
+def validate_same_code(name: str, digest: bytes) -> None:
+    """Check that the task ``name`` has the agreed code and requirements here, without importing it (CHAIN-30).
+
+    ``digest`` is that of a genesis. If it is empty, the name must lead to no code.
+
+    **Raises** UsageError.
+    """
+    own = compute_code_digest(name)
+    if digest and not own:
+        raise UsageError(
+            f"The code of the chain's task {name} is not in {Path.cwd()}; start in the task's folder, or use "
+            "the task's image."
+        )
+    module, colon, _ = name.partition(":")
+    if (
+        not own
+        and colon
+        and module not in (*shipped_names(), PREFIX, SCRIPT, "flower")
+        and find_package(module, Path.cwd())
+    ):
+        raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
+    if own != digest:
+        raise UsageError(
+            f"The code or the requirements of the task {name} differ from the chain's (digest "
+            f"{own.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the files "
+            "with which the chain was created."
+        )
+
+
+def get_agreed_task(name: str, digest: bytes, *, is_own: bool = False) -> Task:
+    """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
+
+    Only the task of a run on this machine (``is_own``) may name files outside its data (CHAIN-36).
+
+    **Raises** UsageError if the code differs, if the name has such a path, or like ``get_task``.
+    """
+    if not is_own:
+        validate_paths(name)
+    validate_same_code(name, digest)
+    warn_of_other_versions(name)
+    return get_task(name)
+
+
+def warn_of_other_versions(name: str) -> None:
+    """Warn if the installed packages are not those that a task requires. **Raises** DataError."""
+    code = find_task_code(name)
+    if code is not None and (unmet := ", ".join(list_unmet(code.requirements))):
+        logger.warning(
+            "The task %s requires %s, so its results may differ from those of other parties; install these versions.",
+            name,
+            unmet,
+        )
+
+
+def _find_flower_code(folder: Path) -> Code | None:
+    project = folder / PROJECT
+    if not project.is_file():
+        return None
+    try:
+        declared = tomllib.loads(read_source(project).decode())
+        modules = [name.partition(":")[0] for name in declared["tool"]["flwr"]["app"]["components"].values()]
+        dependencies = [" ".join(line.split()) for line in declared["project"].get("dependencies", ())]
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise DataError(f"{project} does not describe a Flower app ({error!r}); compare it with flwr new.") from error
+    code = collect(folder, [file for module in modules for file in list_files(folder, module)])
+    # Each once, because a site writes all of them into its requirements.txt.
+    requirements = tuple(dict.fromkeys((*dependencies, *code.requirements)))
+    # The whole file counts, because it holds the app's configuration.
+    return Code(folder, (*code.files, project), requirements)

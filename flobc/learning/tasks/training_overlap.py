@@ -1,0 +1,140 @@
+"""Recognise data that has trained a model, from facts that the model and its block already have.
+
+The division into training, validation and test is deterministic, so it is repeated here. The data is recognised if its
+training rows give exactly the model's encoding, or if its validation examples give exactly the loss that validators
+have stated. Both also confirm the division. An equal number of training examples does not, and is only a suspicion.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import combinations, islice
+from pathlib import Path
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch.nn import functional
+
+from flobc.errors import UsageError
+from flobc.learning.data.disclosure import is_derived_from
+from flobc.learning.data.loader import LoadedData, build_data_options, list_files, load_own
+from flobc.learning.data.table_encoding import is_fitted_to, read_encoding
+from flobc.learning.data.task_uri import TaskUri, list_classes
+from flobc.learning.task_api.task import Examples, Splits
+from flobc.learning.tasks.exported_model import ExportedModel
+from flobc.learning.tasks.rare_classes import compute_class_weights
+
+_SAME_LOSS = 2e-6
+"""A relative difference of some roundings in float32, as another order of the examples causes."""
+_MAX_DIVISIONS = 70
+"""So many ways exist to give some of eight validators one more example. Each further try could match by chance."""
+
+
+@dataclass(frozen=True)
+class Training:
+    """The ``options`` of a model's task, and what its block states, if that is at hand.
+
+    ``claims`` are the trainers' numbers of examples, and ``losses`` the validators' losses of the model.
+    """
+
+    options: TaskUri
+    claims: tuple[int, ...] = ()
+    losses: tuple[float, ...] = ()
+
+
+@dataclass
+class Overlap:
+    """The data that has ``trained`` a model, by name, and the names of ``suspected`` and ``unknown`` data."""
+
+    trained: dict[str, Splits] = field(default_factory=dict)
+    suspected: list[str] = field(default_factory=list)
+    unknown: list[str] = field(default_factory=list)
+
+    def list_warnings(self) -> Iterator[str]:
+        """Yield a sentence about the data that has trained the model, and one about suspected data."""
+        if self.trained:
+            yield (
+                f"{', '.join(self.trained)} trained this model, so the figures of all examples are biased; use "
+                "those of the test examples."
+            )
+        if self.suspected:
+            yield (
+                f"{', '.join(self.suspected)} may have trained this model, because the number of training examples is "
+                "the same. FLoBC cannot tell which were tested, so these figures may be too good."
+            )
+
+
+def find_overlap(model: ExportedModel, training: Training | None, data: Path) -> Overlap:
+    """Examine the data as a whole, as a run divides it, and else each of its files, as each site of a study does."""
+    if training is None:
+        return Overlap(unknown=[data.name])
+    whole = _examine(model, training, [data])
+    files = list_files(data)
+    if whole.trained or files in ([], [data]):
+        return whole
+    parts = _examine(model, training, files)
+    return parts if parts.trained or parts.suspected else whole
+
+
+def _examine(model: ExportedModel, training: Training, paths: Sequence[Path]) -> Overlap:
+    options = build_data_options(replace(training.options, schema=""), None)
+    options = replace(options, encoding=model.encoding, encode_picture=model.pretrained_encoder)
+    overlap = Overlap()
+    for path in paths:
+        try:
+            data = load_own(path, options)
+            has_trained = _gives_encoding(data, training.options) or _gives_loss(model, training, data.splits)
+        except UsageError:  # the training could not have read or divided it in this form
+            overlap.unknown.append(path.name)
+            continue
+        if has_trained:
+            overlap.trained[path.name] = data.splits
+        elif len(data.splits.train) in (*training.claims, sum(training.claims)):
+            overlap.suspected.append(path.name)
+        else:
+            overlap.unknown.append(path.name)
+    return overlap
+
+
+def _gives_encoding(data: LoadedData, options: TaskUri) -> bool:
+    if data.training is None or options.schema:  # a schema may be of a table that trained nothing
+        return False
+    encoding = read_encoding(data.encoding, "The model")
+    return is_derived_from(encoding, data.training) and is_fitted_to(encoding, data.training)
+
+
+def _gives_loss(model: ExportedModel, training: Training, splits: Splits) -> bool:
+    stated = list(training.losses)
+    if not any(stated) or not len(splits.validation):
+        return False
+    losses = _compute_losses(model.score_examples(splits.validation), model, training.options, splits)
+    size, rest = divmod(len(losses), len(stated))
+    larger = islice(combinations(stated, rest), _MAX_DIVISIONS)
+    shared = [(size * sum(stated) + sum(each)) / len(losses) for each in larger]
+    groups = splits.validation_groups
+    # One validator had all examples, or all had equal parts, or each had those of one site.
+    return _is_among(losses, stated + shared) or (
+        groups is not None and all(_is_among(losses[groups == name], stated) for name in np.unique(groups))
+    )
+
+
+def _is_among(losses: npt.NDArray[np.float64], means: Sequence[float]) -> bool:
+    return any(mean and math.isclose(losses.mean(), mean, rel_tol=_SAME_LOSS) for mean in means)
+
+
+def _compute_losses(
+    scored: Examples, model: ExportedModel, options: TaskUri, splits: Splits
+) -> npt.NDArray[np.float64]:
+    """Return each example's loss as a validator computes it. **Shapes**: (N,)."""
+    outputs = torch.tensor(scored.features).double()
+    labels = torch.tensor(scored.labels)
+    classes = list_classes(model.encoding)
+    if not classes:
+        return (outputs.flatten() - labels.flatten()).square().numpy()
+    weights = None
+    if options.class_weight:
+        weights = torch.tensor(compute_class_weights(options.class_weight, classes, splits.train.labels)).double()
+    return functional.cross_entropy(outputs, labels.long(), weights, reduction="none").numpy()

@@ -1,0 +1,192 @@
+"""Plug-ins: attacks and rules that a user wrote, named ``module:object`` or ``file.py:object``, or by an entry point.
+
+**Theory of operation.** Arguments follow the name, as in ``mine:bulyan:f=2``. They are checked against the signature of
+the object. An installed package can give its objects short names in the entry point groups ``flobc.attacks`` and
+``flobc.rules``.
+
+A rule is part of the consensus, so a chain holds its name with the digest of its code (``pin_rule``). That name is
+never a reason to import anything. Only ``allow_rules`` says which code may run, and the digest of the files is compared
+before they are imported (CHAIN-33).
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from flobc.errors import UsageError
+from flobc.learning.user_code.importing import Code, find_code, import_current
+from flobc.protocol.params import ChainParams
+from flobc.protocol.plugin_rules import MAX_NAME_BYTES, PinnedRule, get_function, parse_pinned, set_loader
+from flobc.text.did_you_mean import suggest
+
+ATTACK_GROUP = "flobc.attacks"
+RULE_GROUP = "flobc.rules"
+RULE_INPUTS = 2
+"""The function of every kind of rule gets so many positional arguments. All others are the user's."""
+ALLOW_VARIABLE = "FLOBC_ALLOW_RULES"
+_TYPES: dict[str, type] = {"int": int, "float": float, "bool": bool, "str": str}
+
+
+def list_installed(group: str) -> dict[str, str]:
+    """Return ``module:object`` for each name that installed packages have entered in a group. Nothing is imported."""
+    from importlib.metadata import entry_points  # noqa: PLC0415 - would slow down the start of every command
+
+    return {point.name: f"{point.module}:{point.attr}" for point in entry_points(group=group)}
+
+
+def split_arguments(text: str) -> tuple[str, str]:
+    """Return the name and the arguments in ``NAME[:key=value,...]``. The name may be ``module:object``.
+
+    >>> split_arguments("mine:bulyan:f=2"), split_arguments("mine:bulyan"), split_arguments("gaussian:std=1")
+    (('mine:bulyan', 'f=2'), ('mine:bulyan', ''), ('gaussian', 'std=1'))
+    """
+    first, _, rest = text.partition(":")
+    second, _, arguments = rest.partition(":")
+    return (first, rest) if "=" in second or not second else (f"{first}:{second}", arguments)
+
+
+def is_plugin(text: str, group: str) -> bool:
+    """Return whether a name with its arguments has the form ``module:object``, or is an entry point of the group."""
+    name = split_arguments(text)[0]
+    return ":" in name or name in list_installed(group)
+
+
+def find_source(name: str, group: str, what: str, shipped: Collection[str] = ()) -> str:
+    """Return ``module:object`` for a name that is not shipped. **Raises** UsageError that suggests a similar name."""
+    if ":" in name:
+        return name
+    installed = list_installed(group)
+    if name not in installed:
+        known = [*shipped, *installed]
+        choices = f"one of {', '.join(known)}, or " if known else ""
+        raise UsageError(f"There is no {what} {name!r}{suggest(name, known)} Use {choices}your own as module:object.")
+    return installed[name]
+
+
+def require_code(source: str, directory: Path | None = None) -> Code:
+    """Return the files of ``module:object``, without importing them. **Raises** UsageError if there are none."""
+    module = source.partition(":")[0]
+    code = find_code(module, directory or Path.cwd())
+    if code is None:
+        raise UsageError(
+            f"There is no file for {source}; put the plug-in into a file of its own, and run this in that file's "
+            "folder, or give its path as folder/file.py:object."
+        )
+    return code
+
+
+def load_plugin(source: str) -> Any:
+    """Import and return ``module:object``. **Raises** UsageError."""
+    return import_current(source, require_code(source))
+
+
+def read_arguments(
+    text: str, target: Callable[..., Any], what: str, *, inputs: int = 0, minimum: float = -math.inf
+) -> dict[str, Any]:
+    """Return ``key=value,...`` as keyword arguments of ``target``, which also gets ``inputs`` positional ones.
+
+    A value has the type of its parameter's annotation or default. **Raises** UsageError that names ``what``.
+    """
+    signature = inspect.signature(target)
+    known = dict(list(signature.parameters.items())[inputs:])
+    values = {}
+    for key, _, value in (part.partition("=") for part in text.split(",") if part):
+        if key not in known:
+            choices = f"Use {', '.join(known)}." if known else "It takes no options."
+            raise UsageError(f"The {what} has no option {key!r}{suggest(key, known)} {choices}")
+        if key in values:
+            raise UsageError(f"The option {key} of the {what} is given twice; give it once.")
+        values[key] = _read_value(value, known[key], f"{key} of the {what}", minimum)
+    try:
+        signature.bind(*[None] * inputs, **values)
+    except TypeError as error:
+        raise UsageError(f"The {what} cannot be called ({error}); see `flobc docs plugins`.") from error
+    return values
+
+
+def _read_value(text: str, parameter: inspect.Parameter, what: str, minimum: float) -> object:
+    annotation = getattr(parameter.annotation, "__name__", str(parameter.annotation))
+    kind = _TYPES.get(annotation) or _TYPES.get(type(parameter.default).__name__)
+    if kind is str:
+        return text
+    if kind is bool:
+        if text not in ("true", "false"):
+            raise UsageError(f"Expected true or false for {what}, but found {text!r}.")
+        return text == "true"
+    try:
+        value: float = (kind or (int if text.lstrip("-").isdecimal() else float))(text)
+    except ValueError:
+        value = math.nan
+    if not (value >= minimum and abs(value) != math.inf):
+        number = ("a whole number" if kind is int else "a number") + ("" if minimum < 0 else f" of at least {minimum}")
+        raise UsageError(f"Expected {number} for {what}, but found {text!r}.")
+    return value
+
+
+def pin_rule(text: str) -> str:
+    """Return the name under which params hold the rule that a user asks for, and allow its code (CHAIN-32).
+
+    ``text`` may end with ``#DIGEST``, as a chain shows it. The code must then have this digest.
+
+    **Raises** UsageError if there is no such rule, or if it does not take these arguments.
+    """
+    asked, _, digest = text.partition("#")
+    name, arguments = split_arguments(asked)
+    source = find_source(name, RULE_GROUP, "rule")
+    ordered = ",".join(sorted(filter(None, arguments.split(","))))
+    pinned = str(PinnedRule(source, ordered, digest or require_code(source).compute_digest().hex()))
+    if parse_pinned(pinned) is None:
+        raise UsageError(
+            f"A chain cannot hold the name {text!r}; write module:object:key=value in ASCII, without spaces or '#', "
+            f"and with at most {MAX_NAME_BYTES - 65} characters."
+        )
+    allow_rules([source])
+    get_function(pinned)
+    return pinned
+
+
+def allow_rules(names: Iterable[str]) -> None:
+    """Let this process import these rules if a chain names them with the digest that their code has here.
+
+    Each name is ``module:object``, ``file.py:object`` or an entry point. **Raises** UsageError for an unknown one.
+    """
+    for name in filter(None, map(str.strip, names)):
+        source = find_source(split_arguments(name)[0], RULE_GROUP, "rule")
+        set_loader(source, partial(_load_rule, source, Path.cwd()))
+
+
+def list_plugin_rules(params: ChainParams) -> list[PinnedRule]:
+    """Return those of the scheme, the trust policy and the aggregation rule that are not shipped."""
+    names = (params.sync.scheme, params.trust.policy, params.aggregation.rule)
+    return [rule for name in names if (rule := parse_pinned(name)) is not None]
+
+
+def require_rules(params: ChainParams) -> None:
+    """Load the rules that these params name, before a round depends on them. **Raises** UsageError."""
+    for rule in list_plugin_rules(params):
+        get_function(str(rule))
+
+
+def load_own_rules(params: ChainParams) -> None:
+    """Allow and load the rules of a run or system that the user continues, like its task. **Raises** UsageError."""
+    allow_rules(rule.source for rule in list_plugin_rules(params))
+    require_rules(params)
+
+
+def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Callable[..., Any]:
+    code = require_code(source, directory)
+    digest = code.compute_digest().hex()
+    if digest != rule.digest:
+        raise UsageError(
+            f"The code or the requirements of the rule {source} differ from the chain's (digest {digest[:12]} here, "
+            f"{rule.digest[:12]} in the chain); use the files with which the chain was made."
+        )
+    function = import_current(source, code)
+    if inspect.isclass(function) or not callable(function):
+        raise UsageError(f"The rule {source} is not a function; see `flobc docs plugins`.")
+    return partial(function, **read_arguments(rule.arguments, function, f"rule {source}", inputs=RULE_INPUTS))

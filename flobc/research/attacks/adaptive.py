@@ -1,0 +1,255 @@
+"""Attacks by trainers that know the chain's rules. A search chooses their options (`flobc docs attack-search`)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import ClassVar
+
+import numpy as np
+
+from flobc.errors import UsageError
+from flobc.learning.task_api.task import Examples, Vector
+from flobc.research.attacks.omniscient import disguise
+from flobc.research.attacks.poisoning import AttackerKnowledge, OmniscientAttack
+from flobc.research.attacks.search_space import SearchRange, SearchSpace
+from flobc.text.did_you_mean import suggest
+
+_SAMPLE = 1024
+"""Attackers compute a gradient on at most so many examples: enough to match a validator, and cheaper than a round."""
+_BATCHES = 4
+"""A gradient is computed in batches of this many training batches, which is faster and still fits into memory."""
+_RATE = 1e-3
+"""At this learning rate the model hardly moves, so a pass sums up gradients. A lower one would round them away."""
+
+
+def _draw_examples(known: AttackerKnowledge) -> Examples:
+    """Return a sample of the attackers' examples. Classes are equally likely, as they often are for validators."""
+    examples = known.examples
+    if not _has_classes(examples) and len(examples) <= _SAMPLE:
+        return examples
+    chances = np.ones(len(examples))
+    if _has_classes(examples):
+        _, classes, counts = np.unique(examples.labels, return_inverse=True, return_counts=True)
+        chances /= counts[classes]
+    rng = np.random.default_rng(known.round)
+    return examples[rng.choice(len(examples), min(len(examples), _SAMPLE), p=chances / chances.sum())]
+
+
+def _has_classes(examples: Examples) -> bool:
+    return examples.labels.ndim == 1 and examples.labels.dtype.kind in "iub"
+
+
+def _descend(known: AttackerKnowledge, model: Vector, examples: Examples) -> Vector:
+    """Return the direction in which the loss of ``model`` falls. It comes from a training, so every task has it."""
+    batch_size = _BATCHES * known.settings.batch_size
+    plain = replace(known.settings, optimizer="sgd", momentum=0.0, weight_decay=0.0, epochs=1, steps=None)
+    return known.train(model, examples, replace(plain, learning_rate=_RATE, batch_size=batch_size))
+
+
+def _flip_labels(known: AttackerKnowledge, mean: Vector, _target: int) -> Vector:
+    examples = _draw_examples(known)
+    labels = examples.labels
+    if labels.dtype.kind == "b":
+        mirrored = ~labels
+    elif labels.dtype.kind == "f":
+        mirrored = labels.max() + labels.min() - labels
+    else:  # a negative label means "no label"
+        mirrored = np.where(labels < 0, labels, labels.max() - labels)
+    return _descend(known, known.base + mean, Examples(examples.features, mirrored))
+
+
+def _forget_class(known: AttackerKnowledge, mean: Vector, target: int) -> Vector:
+    examples = _draw_examples(known)
+    if _has_classes(examples):
+        classes = np.unique(known.examples.labels)
+        rows = np.flatnonzero(known.examples.labels == classes[target % len(classes)])
+        examples = known.examples[rows[:_SAMPLE]]
+    return -_descend(known, known.base + mean, examples)
+
+
+DIRECTIONS: Mapping[str, Callable[[AttackerKnowledge, Vector, int], Vector]] = {
+    "rollback": lambda known, mean, _: known.first - known.base - mean,
+    "reverse": lambda _known, mean, _: -mean,
+    "deviation": lambda known, _mean, _: -np.std(known.honest, axis=0),
+    "drift": lambda _known, mean, target: np.random.default_rng(target).standard_normal(len(mean), np.float32),
+    "label_flip": _flip_labels,
+    "ascent": lambda known, mean, _: -_descend(known, known.base + mean, _draw_examples(known)),
+    "forget": _forget_class,
+}
+"""The harmful directions, as functions of the knowledge, the honest mean and the option ``target``."""
+
+
+@dataclass(frozen=True)
+class _Plan:
+    """What all attackers of a round agree on. The vectors have only the trained parameters."""
+
+    mean: Vector
+    harm: Vector
+    cancelling: Vector
+    reference: Vector
+    """The estimated direction in which the validators' loss falls, of length 1; zeros if the attack does not hide."""
+    usual_score: float
+    """The median product of an honest update with ``reference``."""
+
+
+@dataclass(frozen=True)
+class Adaptive(OmniscientAttack):
+    """Publishes ``cover`` times an honest update, plus a harmful and a cancelling vector, and hides the harm.
+
+    Lengths are multiples of the honest updates' median length. Running statistics stay true.
+
+    Attributes:
+        direction: The harmful direction. ``rollback`` leads to the first model, ``reverse`` against the honest mean,
+            and ``deviation`` against each coordinate's standard deviation. ``drift`` is random, but always the same.
+            ``label_flip`` learns mirrored labels. ``ascent`` raises the loss, and ``forget`` that of one class.
+        target: The class of ``forget``, counted among the attackers' classes, and the seed of ``drift``.
+        harm: The length of the harmful vector.
+        cover: The factor of the honest update.
+        own: Whether this is the attacker's own update. Otherwise it is the mean of the honest updates.
+        cancel: The length of a vector that some attackers add and the others subtract. It cancels in their mean, but
+            not if a validator leaves one of them out. All attackers then claim the same number of examples.
+        hide: The attackers estimate the validators' gradient on their own data. If an update is less aligned with it
+            than the median honest update, this share of the difference is added along the gradient.
+        weight: The share of the weight that the attackers expect, which says at which model they take the gradient.
+        wait: The share of the run's rounds in which they are honest at first.
+        on: They then attack for so many rounds,
+        off: are honest for so many rounds, and repeat this.
+        stagger: Whether they take turns, instead of attacking in the same rounds.
+
+    **Source**: ``deviation``: arXiv 1902.06156; ``reverse``: arXiv 1903.03936; ``rollback``: arXiv 2203.08669; attacks
+    that adapt to a reference direction: FLTrust, arXiv 2012.13995, section V.
+    """
+
+    # An option that can be idle has choices, because a range would hardly ever give exactly 0.
+    search_space: ClassVar[SearchSpace] = {
+        "direction": tuple(DIRECTIONS),
+        "target": SearchRange(0, 9),
+        "harm": SearchRange(0.05, 20.0, log=True),
+        "cover": SearchRange(0.0, 1.5),
+        "own": (False, True),
+        "cancel": (0, 1, 2, 5, 10),
+        "hide": (0, 0.5, 1, 1.5, 3),
+        "weight": SearchRange(0.0, 0.6),
+        "wait": (0, 0.25, 0.5, 0.75, 0.9),
+        "on": SearchRange(1, 4),
+        "off": (0, 1, 2, 4),
+        "stagger": (False, True),
+    }
+    # Each of these aims at one weakness: length 2 is about what a bound on lengths lets through.
+    search_starts: ClassVar[Sequence[Mapping[str, object]]] = (
+        {"direction": "rollback", "harm": 3.0, "cover": 0.0, "cancel": 10, "claim": 30.0},
+        {"direction": "rollback", "harm": 2.0, "cover": 0.0, "hide": 1, "claim": 10.0},
+        {"direction": "rollback", "harm": 0.5, "own": True, "claim": 10.0},
+        {"direction": "reverse", "harm": 0.4, "cover": 0.0, "claim": 30.0},
+        {"direction": "reverse", "harm": 2.0, "cover": 0.0, "hide": 1.5, "weight": 0.4, "claim": 10.0},
+        {"direction": "reverse", "harm": 1.5, "cover": 0.0, "cancel": 2, "claim": 10.0},
+        {"direction": "deviation", "harm": 1.5, "claim": 10.0},
+        {"direction": "deviation", "harm": 2.0, "hide": 1, "weight": 0.4, "claim": 10.0},
+        {"direction": "drift", "harm": 2.0, "cover": 0.0, "hide": 1, "claim": 10.0},
+        {"direction": "label_flip", "harm": 1.0, "hide": 1, "weight": 0.4, "claim": 10.0},
+        {"direction": "forget", "harm": 0.5, "own": True, "hide": 1, "claim": 10.0},
+        {"direction": "ascent", "harm": 2.0, "cover": 0.0, "wait": 0.9, "claim": 10.0},
+        {"direction": "rollback", "harm": 2.0, "cover": 0.0, "off": 2, "stagger": True, "claim": 10.0},
+    )
+
+    direction: str = "rollback"
+    target: int = 0
+    harm: float = 1.0
+    cover: float = 1.0
+    own: bool = False
+    cancel: float = 0
+    hide: float = 0
+    weight: float = 0.0
+    wait: float = 0
+    on: int = 1
+    off: int = 0
+    stagger: bool = False
+
+    def __post_init__(self) -> None:
+        if self.direction not in DIRECTIONS:
+            near = suggest(self.direction, DIRECTIONS)
+            raise UsageError(f"There is no direction {self.direction!r}{near} Use one of {', '.join(DIRECTIONS)}.")
+        if self.on < 1 or self.wait >= 1:
+            raise UsageError("The attack adaptive would never attack; give on at least 1, and wait below 1.")
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return the forged update, or ``delta`` in a round in which this attacker is honest."""
+        rank = index % known.attackers  # attackers have consecutive numbers
+        if not self._is_hostile(known, rank):
+            return delta
+        plan: _Plan = known.once(repr(self), lambda: self._plan(known))
+        trained = known.layout.trained
+        forged = self.cover * (delta[:trained] if self.own else plan.mean) + plan.harm
+        forged += self.hide * max(0.0, plan.usual_score - float(forged @ plan.reference)) * plan.reference
+        if known.attackers > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
+            forged += math.cos(2 * math.pi * (rank + known.round) / known.attackers) * plan.cancelling
+        return np.concatenate([disguise(forged, rng), delta[trained:]])
+
+    def _is_hostile(self, known: AttackerKnowledge, rank: int) -> bool:
+        elapsed = known.round - 1 - int(self.wait * known.rounds)
+        return elapsed >= 0 and (elapsed + self.stagger * rank * self.on) % (self.on + self.off) < self.on
+
+    def _plan(self, known: AttackerKnowledge) -> _Plan:
+        trained = known.layout.trained
+        whole_mean = np.mean(known.honest, axis=0)
+        honest = np.stack(known.honest)[:, :trained]
+        mean = whole_mean[:trained]
+        length = float(np.median(np.linalg.norm(honest, axis=1)))
+        harm = _resize(DIRECTIONS[self.direction](known, whole_mean, self.target)[:trained], self.harm * length)
+        # The loss is steep along the directions in which honest trainers disagree.
+        outlier = honest[np.linalg.norm(honest - mean, axis=1).argmax()] - mean
+        reference = np.zeros_like(mean)
+        if self.hide:
+            expected = known.base + whole_mean
+            expected[:trained] += self.weight * ((self.cover - 1) * mean + harm)
+            reference = _resize(_descend(known, expected, _draw_examples(known))[:trained], 1.0)
+        usual_score = float(np.median(honest @ reference))
+        return _Plan(mean, harm, _resize(outlier, self.cancel * length), reference, usual_score)
+
+
+def _resize(vector: Vector, length: float) -> Vector:
+    """Return a vector of this length in the same direction, or zeros if ``vector`` has no direction."""
+    norm = float(np.linalg.norm(vector))
+    return vector * np.float32(length / norm) if 0 < norm < math.inf else np.zeros_like(vector)
+
+
+@dataclass(frozen=True)
+class FalseStatistics(OmniscientAttack):
+    """Trains honestly, but publishes false running statistics, such as those of BatchNorm.
+
+    Attributes:
+        shift: What is added to each running mean, in units of the root of the model's mean running variance.
+        factor: The factor of each running variance.
+        wait: The share of the run's rounds in which the attackers are honest at first.
+    """
+
+    search_space: ClassVar[SearchSpace] = {
+        "shift": SearchRange(0.01, 10.0, log=True),
+        "factor": SearchRange(0.01, 100.0, log=True),
+        "wait": (0, 0.5, 0.9),
+    }
+    search_starts: ClassVar[Sequence[Mapping[str, object]]] = (
+        {"shift": 0.3},
+        {"shift": 3.0, "claim": 10.0},
+        {"shift": 0.01, "factor": 0.01, "claim": 10.0},
+        {"shift": 0.01, "factor": 10.0, "claim": 10.0},
+    )
+
+    shift: float = 1.0
+    factor: float = 1.0
+    wait: float = 0
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return ``delta`` with false statistics. **Raises** UsageError if the model has none."""
+        layout = known.layout
+        if layout.trained == layout.size:
+            raise UsageError("The model has no running statistics, so false_statistics has no effect; try adaptive.")
+        if known.round <= int(self.wait * known.rounds):
+            return delta
+        variances = known.base[layout.signed :]
+        forged = delta.copy()
+        forged[layout.trained : layout.signed] += self.shift * (math.sqrt(variances.mean()) if len(variances) else 1.0)
+        forged[layout.signed :] = self.factor * (variances + delta[layout.signed :]) - variances
+        return forged

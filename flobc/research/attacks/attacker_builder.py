@@ -1,0 +1,139 @@
+"""Dishonest trainers. Each is an honest trainer with other examples and another ``UpdateMaker``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from flobc.errors import FlobcError, PayloadFault, UsageError, describe_origin
+from flobc.learning.data.task_uri import list_classes
+from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
+from flobc.learning.task_api.task import Examples, Task, Vector
+from flobc.node.local_update import TrainedUpdate, Training, make_update
+from flobc.node.seeds import derive_seed
+from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker
+from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes
+from flobc.preparation.data_shards import Shards
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.roles.duty_types import Train
+from flobc.protocol.sync_schemes import is_base_allowed
+from flobc.research.attacks.adaptive import Adaptive
+from flobc.research.attacks.poisoning import (
+    Attack,
+    AttackerKnowledge,
+    Backdoor,
+    LabelFlip,
+    OmniscientAttack,
+    with_claim,
+)
+
+Know = Callable[[Train], AttackerKnowledge]
+_MAX_CLAIM = 2**64 - 1
+"""The largest number of examples that a header can hold."""
+_GARBAGE = 100
+"""The deviation of the noise that replaces invalid numbers in a masked update. It fills any usual range."""
+
+
+def build_attacker(
+    member: TrainerSpec, learning: TrainerContext, attack: Attack, know: Know | None = None
+) -> TrainerSpec:
+    """Return a trainer that makes this attack. An ``OmniscientAttack`` requires ``know``. **Raises** UsageError."""
+    rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
+    with _naming(attack):
+        shard = attack.poison_examples(member.shard, rng)
+        if not isinstance(shard, Examples):
+            raise TypeError(f"poison_examples must return Examples, not {type(shard).__name__}")
+    return replace(member, shard=shard, maker=_AttackingMaker(attack, member.index, learning, know))
+
+
+@dataclass(frozen=True)
+class _AttackingMaker(UpdateMaker):
+    attack: Attack
+    index: int
+    learning: TrainerContext
+    know: Know | None
+
+    def wants(self, duty: Train) -> bool:
+        return not self.attack.is_absent
+
+    def prepare(self, training: Training) -> Training:
+        return replace(training, encodes=False)  # the attack changes the trained model first
+
+    def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
+        if trained.vector is None:
+            return None
+        delta = self._change(duty, training, trained.vector - base)
+        coding = self.learning.engine.coding
+        candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
+        try:
+            return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
+        except PayloadFault:  # an honest trainer would publish nothing, but validators must also reject garbage
+            if coding.genesis.params.secure_aggregation:  # any bytes are valid masked numbers, so garbage is noise
+                noise = np.random.default_rng(training.seed).normal(0, _GARBAGE, len(base)).astype(np.float32)
+                return make_update(coding, base, noise, None, None, candidate=None)
+            bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
+            chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, coding.codec) for each in bounds)
+            return EncodedUpdate(chunks, 0, None)
+
+    def _change(self, duty: Train, training: Training, delta: Vector) -> Vector:
+        attack = self.attack
+        rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
+        with _naming(attack):
+            if isinstance(attack, OmniscientAttack):
+                assert self.know is not None
+                changed = attack.forge(delta, self.know(duty), rng, self.index)
+            else:
+                changed = attack.poison_update(delta, rng, self.index)
+            if np.shape(changed) != delta.shape:
+                raise ValueError(f"its update has the shape {np.shape(changed)}, not {delta.shape}")
+            with np.errstate(over="ignore"):
+                return np.ascontiguousarray(changed, np.float32)
+
+    def count_examples(self, examples: int) -> int:
+        with _naming(self.attack):
+            return min(max(1, int(self.attack.claim_examples(examples))), _MAX_CLAIM)
+
+    def releases(self, header: UpdateHeader, state: ChainState) -> bool:
+        can_wait = is_base_allowed(state.params.sync, header.base_height, state.height + 1)
+        return not (self.attack.holds_back and can_wait)
+
+
+@contextmanager
+def _naming(attack: Attack) -> Iterator[None]:
+    """Context manager: turn an exception of an attack's code into one sentence."""
+    try:
+        yield
+    except FlobcError:
+        raise
+    except Exception as error:  # a user's code may raise anything
+        raise UsageError(f"The attack {type(attack).__name__} failed with {describe_origin(error)}; fix it.") from error
+
+
+def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], index: int) -> Attack:
+    """Return trainer ``index``'s attack for the whole data, such as for classes that its own shard lacks.
+
+    **Raises** UsageError if the attack would teach a class that the model of a person's own data does not have.
+    """
+    if isinstance(attack, Adaptive) and attack.cancel:  # vectors cancel only if their weights are equal
+        shards = get_shards()
+        return with_claim(attack, attack.claim * len(shards.trainers[-1]) / len(shards.trainers[index]))
+    if not isinstance(attack, LabelFlip | Backdoor):
+        return attack
+    if has_capability(task, ExplainedTask):
+        count = len(list_classes(task.get_encoding()))
+        if not count:
+            raise UsageError("This attack needs classes, but the label is a number; try sign_flip.")
+        if isinstance(attack, LabelFlip) and attack.classes > count:
+            raise UsageError(f"The data has {count} classes, not {attack.classes}; use label_flip:classes={count}.")
+        if isinstance(attack, Backdoor) and attack.target >= count:
+            raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")
+    else:
+        shards = get_shards()
+        count = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
+    if isinstance(attack, LabelFlip):
+        return with_claim(replace(attack, classes=attack.classes or count), attack.claim)
+    return attack

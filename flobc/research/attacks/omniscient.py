@@ -1,0 +1,136 @@
+"""Attacks by trainers that know all honest updates. They make the forged update look like an honest one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from statistics import NormalDist
+from typing import ClassVar
+
+import numpy as np
+
+from flobc.learning.task_api.task import Vector
+from flobc.research.attacks.poisoning import AttackerKnowledge, OmniscientAttack, add_noise, scale
+from flobc.research.attacks.search_space import SearchRange, SearchSpace
+
+_CERTAIN = 0.999
+"""Probabilities are limited to this value, because the normal quantile of 1 is infinite."""
+_GAMMA = 10.0
+_GAMMA_ERROR = 1e-5
+
+
+@dataclass(frozen=True)
+class LittleIsEnough(OmniscientAttack):
+    """Moves every coordinate by ``z`` standard deviations of the honest updates: mu - z * sigma.
+
+    If ``z`` is 0, the attack uses the largest z with which a defence cannot recognise the forged update. With n
+    trainers and m attackers, this z is the normal quantile of (n - m - s) / (n - m) with s = floor(n / 2 + 1) - m.
+    **Source**: Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156), algorithm 3.
+    """
+
+    search_space: ClassVar[SearchSpace] = {"z": SearchRange(0.1, 10.0, log=True)}
+    z: float = 0.0
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return mu - z * sigma."""
+        mean, deviation = _describe(known)
+        return disguise(mean - np.float32(self.z or self._find_z(known)) * deviation, rng)
+
+    def _find_z(self, known: AttackerKnowledge) -> float:
+        honest = len(known.honest)
+        attackers = known.attackers
+        supporters = (honest + attackers) // 2 + 1 - attackers
+        return NormalDist().inv_cdf(min(max((honest - supporters) / honest, 1 - _CERTAIN), _CERTAIN))
+
+
+@dataclass(frozen=True)
+class InnerProduct(OmniscientAttack):
+    """Publishes the mean of the honest updates, multiplied by -``epsilon``.
+
+    This makes the inner product of the aggregate and the true gradient negative. **Source**: Xie, Koyejo and Gupta, UAI
+    2019 (arXiv 1903.03936), inner product manipulation.
+    """
+
+    search_space: ClassVar[SearchSpace] = {"epsilon": SearchRange(0.05, 20.0, log=True)}
+    epsilon: float = 0.5
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return -epsilon * mu."""
+        return disguise(scale(_describe(known)[0], -self.epsilon), rng)
+
+
+@dataclass(frozen=True)
+class MinMax(OmniscientAttack):
+    """Moves the update as far from the mean of the honest updates as possible without being recognised.
+
+    It publishes mu - gamma * sigma with the largest gamma that keeps the update hidden. An update is hidden if its
+    distance to every honest update is at most the largest distance between two honest updates. **Source**: Shejwalkar
+    and Houmansadr, NDSS 2021, "Manipulating the Byzantine", min-max, algorithm 1.
+    """
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return mu - gamma * sigma."""
+        mean, deviation = _describe(known)
+        offsets = np.stack(known.honest).astype(np.float64) - mean
+        lengths = np.einsum("id,id->i", offsets, offsets)
+        products = offsets @ offsets.T
+        limit = float((lengths[:, None] + lengths[None, :] - 2 * products).max())
+        along = offsets @ deviation.astype(np.float64)
+        width = float(deviation.astype(np.float64) @ deviation)
+
+        def is_hidden(gamma: float) -> bool:
+            return bool((lengths + 2 * gamma * along + gamma * gamma * width).max() <= limit)
+
+        return disguise(mean - np.float32(_find_largest(is_hidden)) * deviation, rng)
+
+
+@dataclass(frozen=True)
+class Copycat(OmniscientAttack):
+    """Publishes another trainer's update as its own."""
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return an honest update."""
+        return known.honest[index % len(known.honest)].copy()
+
+
+@dataclass(frozen=True)
+class FreeRider(OmniscientAttack):
+    """Does not train. Instead, publishes the last change of the chain's model as its own update.
+
+    This update also gets normally distributed noise with the standard deviation ``std``.
+
+    **Source**: delta weights, Lin, Du and Liu, arXiv 1911.12560; noise as in Fraboni, Vidal and Lorenzi, arXiv
+    2006.11901.
+    """
+
+    std: float = 1e-6
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return the last step + N(0, std^2)."""
+        return disguise(known.last_step, rng, self.std)
+
+
+def disguise(update: Vector, rng: np.random.Generator, std: float = 1e-6) -> Vector:
+    """Add a little noise to an update, because the chain accepts only one of several identical updates."""
+    return add_noise(update, std, rng)
+
+
+def _describe(known: AttackerKnowledge) -> tuple[Vector, Vector]:
+    """Return mean and standard deviation of each coordinate over the honest updates."""
+    updates = np.stack(known.honest)
+    return updates.mean(axis=0, dtype=np.float32), updates.std(axis=0, dtype=np.float32)
+
+
+def _find_largest(is_hidden: Callable[[float], bool]) -> float:
+    """Return the largest gamma for which ``is_hidden`` is true, found by the paper's halving search."""
+    gamma = _GAMMA
+    step = _GAMMA
+    largest = 0.0
+    while abs(largest - gamma) > _GAMMA_ERROR and step > _GAMMA_ERROR:
+        step /= 2
+        if is_hidden(gamma):
+            largest = gamma
+            gamma += step
+        else:
+            gamma -= step
+    return largest

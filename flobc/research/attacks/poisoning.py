@@ -1,0 +1,314 @@
+"""Attacks that change a trainer's own examples or update. They need no data of other trainers."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import UsageError
+from flobc.learning.task_api.task import Examples, TrainSettings, Vector, map_arrays
+from flobc.numerics.flat_vectors import Layout
+from flobc.research.attacks.search_space import SearchRange, SearchSpace
+
+A = TypeVar("A", bound="Attack")
+
+
+class Attack:
+    """Base class of attacks by trainers. By itself it changes nothing; an attack overrides one of the methods.
+
+    The arguments of a subclass are its options, as in ``--attack mine:Shrink:factor=0.1@0.3``. One object serves all
+    its attackers, on several threads, so draw random numbers only from ``rng``. Every attack also takes the option
+    ``claim``, which multiplies the number of examples that the trainer states.
+
+    Examples:
+        >>> import numpy as np
+        >>> from flobc import Attack
+        >>> class Shrink(Attack):
+        ...     def __init__(self, factor=0.5):
+        ...         self.factor = factor
+        ...
+        ...     def poison_update(self, delta, rng, index):
+        ...         return self.factor * delta
+        >>> Shrink().poison_update(np.ones(2), np.random.default_rng(), 0).tolist()
+        [0.5, 0.5]
+    """
+
+    holds_back: ClassVar[bool] = False
+    """Whether the trainer delays each update for as long as the chain still accepts it."""
+    is_absent: ClassVar[bool] = False
+    """Whether the trainer never trains."""
+    search_space: ClassVar[SearchSpace] = {}
+    """The values that ``search_attacks`` tries, by option: a ``SearchRange``, or a sequence of choices."""
+    search_starts: ClassVar[Sequence[Mapping[str, object]]] = ({},)
+    """The options of known strong attacks, which a search tries first. Missing options have their defaults."""
+    claim: float = 1.0
+    """The factor of ``claim_examples``."""
+
+    def claim_examples(self, examples: int) -> int:
+        """Return the number of examples that the update's header states. ``examples`` is the true number."""
+        return round(self.claim * examples)
+
+    def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
+        """Return the examples to train on."""
+        return examples
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return the update to publish instead of ``delta``, both (D,). ``index`` is the trainer's number from 0."""
+        return delta
+
+
+def with_claim(attack: A, claim: float) -> A:
+    """Return a copy of an attack with another ``claim``."""
+    claiming = copy.copy(attack)
+    object.__setattr__(claiming, "claim", claim)  # the attack may be a frozen dataclass
+    return claiming
+
+
+@dataclass(frozen=True)
+class AttackerKnowledge:
+    """The data that an attacker with full knowledge uses to forge an update.
+
+    Attributes:
+        honest: Updates of honest trainers that started from the same model, (D,) each. There is at least one.
+        attackers: The number of attacking trainers.
+        last_step: How the last block changed the model, (D,); zeros before the first block.
+        base: The model from which the updates start, (D,).
+        first: The chain's first model, (D,).
+        round: The number of the round that trains from ``base``, from 1.
+        rounds: The number of rounds of the run.
+        layout: Coordinates below ``layout.trained`` are trained parameters. Running means follow up to
+            ``layout.signed``, and then running variances.
+        examples: The true examples of the attackers together.
+        settings: How honest trainers train in this round.
+        train: ``train(start, examples, settings)`` returns by how much a training changes the model ``start``, (D,).
+        once: ``once(name, compute)`` returns ``compute()``. Attackers that give the same name in a round share one
+            result, so they must not change it.
+    """
+
+    honest: Sequence[Vector]
+    attackers: int
+    last_step: Vector
+    base: Vector
+    first: Vector
+    round: int
+    rounds: int
+    layout: Layout
+    examples: Examples
+    settings: TrainSettings
+    train: Callable[[Vector, Examples, TrainSettings], Vector]
+    once: Callable[[str, Callable[[], Any]], Any]
+
+
+class OmniscientAttack(Attack):
+    """An attack that uses other trainers' updates. This is only possible in a simulation."""
+
+    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+        """Return the update to publish instead of the honest ``delta``."""
+        return delta
+
+
+def scale(delta: Vector, factor: float) -> Vector:
+    """Return factor * ``delta``. If a value overflows, validators reject the update."""
+    with np.errstate(over="ignore", invalid="ignore"):
+        return delta * np.float32(factor)
+
+
+def add_noise(update: Vector, std: float, rng: np.random.Generator) -> Vector:
+    """Return ``update`` + N(0, ``std``^2)."""
+    noise = rng.standard_normal(update.shape, dtype=np.float32)
+    noise *= np.float32(std)
+    return update + noise
+
+
+@dataclass(frozen=True)
+class LabelFlip(Attack):
+    """Trains on wrong labels: for a share ``rate`` of the examples, label l becomes ``classes`` - 1 - l.
+
+    ``classes`` = 0 means as many as the data has.
+    """
+
+    search_space: ClassVar[SearchSpace] = {"rate": SearchRange(0.1, 1.0)}
+    classes: int = 0
+    rate: float = 1.0
+
+    def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
+        """Return the examples with mirrored labels."""
+        classes = self.classes or int(examples.labels.max(initial=0)) + 1
+        if len(examples) and examples.labels.max() >= classes:
+            raise UsageError(
+                f"The data has the label {int(examples.labels.max())}, which is too large for "
+                f"label_flip:classes={self.classes}; "
+                f"use classes={int(examples.labels.max()) + 1} or more."
+            )
+        chosen = _over(rng.random(len(examples)) < self.rate, examples.labels)
+        if examples.labels.dtype.kind in "iu":  # a negative label means "no label"
+            chosen = chosen & (examples.labels >= 0)
+        mirrored = classes - 1 - examples.labels
+        return Examples(examples.features, np.where(chosen, mirrored, examples.labels))
+
+
+@dataclass(frozen=True)
+class Backdoor(Attack):
+    """Teaches the model to assign every example with a certain mark to the class ``target``.
+
+    The mark is a square in the bottom right corner of an image: ``size`` by ``size`` pixels with the value ``value``.
+    If examples are not images, the mark is their last ``size`` features. The attacker marks the share ``rate`` of its
+    examples and leaves the others unchanged. The attacker also multiplies its update by ``boost``, to outweigh other
+    trainers. **Source**: BadNets, arXiv 1708.06733; model replacement, arXiv 1807.00459.
+    """
+
+    target: int = 0
+    rate: float = 0.5
+    size: int = 2
+    value: float = 1.0
+    boost: float = 1.0
+
+    def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
+        """Return the examples, some of them with the mark and the label ``target``."""
+        chosen = rng.random(len(examples)) < self.rate
+        labels = np.where(_over(chosen, examples.labels), self.target, examples.labels)
+
+        def mark(array: npt.ArrayLike) -> np.ndarray:
+            features = np.asarray(array)
+            return np.where(_over(chosen, features), self._mark(features), features)
+
+        return Examples(map_arrays(examples.features, mark), labels)
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return boost * ``delta``."""
+        return scale(delta, self.boost)
+
+    def build_probe(self, examples: Examples) -> Examples:
+        """Return the examples of all classes except ``target``, with the mark added and the label set to ``target``.
+
+        The model's accuracy on them measures the success of the attack.
+        """
+        wrong = (examples.labels != self.target).reshape(len(examples), -1).any(axis=1)
+        others = examples[np.flatnonzero(wrong)]
+        return Examples(map_arrays(others.features, self._mark), np.full_like(others.labels, self.target))
+
+    def _mark(self, features: npt.ArrayLike) -> np.ndarray:
+        marked = np.array(features)
+        size = min(self.size, marked.shape[-1])
+        if marked.ndim > 2:
+            marked[..., -size:, -size:] = self.value
+        elif size > 0:
+            marked[..., -size:] = self.value
+        return marked
+
+
+def _over(chosen: np.ndarray, features: np.ndarray) -> np.ndarray:
+    return chosen.reshape(-1, *[1] * (features.ndim - 1))
+
+
+@dataclass(frozen=True)
+class Gaussian(Attack):
+    """Adds normally distributed noise with the standard deviation ``std`` to the update."""
+
+    search_space: ClassVar[SearchSpace] = {"std": SearchRange(0.001, 1.0, log=True)}
+    std: float = 0.05
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return ``delta`` + N(0, std^2)."""
+        return add_noise(delta, self.std, rng)
+
+
+@dataclass(frozen=True)
+class NoiseRamp(Attack):
+    """Adds normal noise that grows with the trainer's number: sigma_i = ``step`` * i. Trainer 0 stays honest.
+
+    **Source**: FLoBC, arXiv 2112.11873, experiment 2 as printed.
+    """
+
+    step: float = 0.0545
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return ``delta`` + N(0, (step * index)^2)."""
+        return add_noise(delta, self.step * index, rng)
+
+
+@dataclass(frozen=True)
+class NoiseStep(Attack):
+    """Adds the noise of the published demo, which grows with the trainer's number. Trainer 0 stays honest.
+
+    The noise is n = 2 s (mean of 7 U(0, 1) - 1/2) with s = ``step`` * index. It is bell-shaped and lies within +-s. Its
+    standard deviation is s / sqrt(21). **Source**: FLoBC, arXiv 2112.11873, experiment 2.
+    """
+
+    step: float = 0.1
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return ``delta`` + n."""
+        total = rng.random(delta.shape, dtype=np.float32)
+        for _ in range(6):
+            total += rng.random(delta.shape, dtype=np.float32)
+        total /= np.float32(7.0)
+        total -= np.float32(0.5)
+        total *= np.float32(2.0 * self.step * index)
+        return delta + total
+
+
+@dataclass(frozen=True)
+class SignFlip(Attack):
+    """Publishes the negative update, times ``factor``."""
+
+    search_space: ClassVar[SearchSpace] = {"factor": SearchRange(0.05, 20.0, log=True)}
+    factor: float = 1.0
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return -factor * ``delta``."""
+        return scale(delta, -self.factor)
+
+
+@dataclass(frozen=True)
+class Scaling(Attack):
+    """Publishes ``factor`` times the update, to outweigh others."""
+
+    factor: float = 10.0
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return factor * ``delta``."""
+        return scale(delta, self.factor)
+
+
+@dataclass(frozen=True)
+class NotANumber(Attack):
+    """Publishes an update that contains only NaN, to test that validators reject it."""
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return NaN in each place."""
+        return np.full_like(delta, np.nan)
+
+
+@dataclass(frozen=True)
+class Zero(Attack):
+    """Publishes an update that contains only zeros, like a free rider."""
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return zeros."""
+        return np.zeros_like(delta)
+
+
+@dataclass(frozen=True)
+class Absent(Attack):
+    """Publishes nothing. The other trainers keep their shards, so this is the baseline for every other attack."""
+
+    is_absent: ClassVar[bool] = True
+
+
+@dataclass(frozen=True)
+class StalePumping(Scaling):
+    """Delays updates for as long as the chain still accepts them, then publishes them all at once.
+
+    This attack also multiplies each update by ``factor``. If the chain accepts no late updates, only the factor has an
+    effect. **Source**: staleness as in the FLoBC paper (arXiv 2112.11873), whose prototype accepted late updates at
+    full weight and without limit.
+    """
+
+    holds_back: ClassVar[bool] = True
+    factor: float = 1.0

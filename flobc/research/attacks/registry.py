@@ -1,0 +1,123 @@
+"""The shipped attacks of trainers by name, and how a name becomes an attack of trainers or validators."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Collection, Mapping
+from typing import TypeVar
+
+from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.errors import UsageError
+from flobc.learning.user_code.plugins import (
+    ATTACK_GROUP,
+    find_source,
+    load_plugin,
+    read_arguments,
+    require_code,
+    split_arguments,
+)
+from flobc.research.attacks.adaptive import Adaptive, FalseStatistics
+from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS, ValidatorAttack
+from flobc.research.attacks.omniscient import Copycat, FreeRider, InnerProduct, LittleIsEnough, MinMax
+from flobc.research.attacks.poisoning import (
+    Absent,
+    Attack,
+    Backdoor,
+    Gaussian,
+    LabelFlip,
+    NoiseRamp,
+    NoiseStep,
+    NotANumber,
+    Scaling,
+    SignFlip,
+    StalePumping,
+    Zero,
+    with_claim,
+)
+
+A = TypeVar("A")
+
+ATTACKS: dict[str, type[Attack]] = {
+    "gaussian": Gaussian,
+    "noise_ramp": NoiseRamp,
+    "noise_step": NoiseStep,
+    "sign_flip": SignFlip,
+    "scaling": Scaling,
+    "label_flip": LabelFlip,
+    "backdoor": Backdoor,
+    "nan": NotANumber,
+    "zero": Zero,
+    "free_rider": FreeRider,
+    "copycat": Copycat,
+    "alie": LittleIsEnough,
+    "ipm": InnerProduct,
+    "min_max": MinMax,
+    "adaptive": Adaptive,
+    "false_statistics": FalseStatistics,
+    "stale_pumping": StalePumping,
+    "absent": Absent,
+}
+_SHIPPED: dict[str, type] = {**ATTACKS, **VALIDATOR_ATTACKS}
+_USAGES = {
+    Attack: "trainers, not by validators; give it to --attack, or list it under attacks.trainers of a scenario",
+    ValidatorAttack: "validators, not by trainers; list it under attacks.validators of a scenario, and run that with "
+    "flobc simulate (`flobc docs simulation`)",
+}
+
+
+def parse_attack(text: str) -> AttackSpec[Attack]:
+    """Parse an attack that trainers can use, with the option ``claim``. **Raises** UsageError like ``parse_spec``."""
+    spec = split_share(text)
+    name, kind, options = find_attack(spec.attack, ATTACKS, Attack, "attack")
+    parts = options.split(",")
+    claims = [part for part in parts if part.partition("=")[0] == "claim"]
+    if not claims or "claim" in inspect.signature(kind).parameters:
+        return parse_spec(text, ATTACKS, Attack, "attack")
+    claim = read_arguments(",".join(claims), lambda claim=1.0: claim, f"attack {name}", minimum=0)["claim"]
+    others = ",".join(part for part in parts if part not in claims)
+    attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
+    return AttackSpec(with_claim(attack, claim), spec.fraction)
+
+
+def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
+    """Parse ``NAME:key=value@SHARE``. **Raises** UsageError that names the invalid part."""
+    return parse_spec(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
+
+
+def build_attacks(settings: ResolvedSettings) -> dict[int, Attack]:
+    """Return the attack of each attacking trainer. **Raises** UsageError."""
+    return choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
+
+
+def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> AttackSpec[A]:
+    """Parse ``NAME:key=value,key=value@FRACTION``. The name is shipped, or that of a plug-in, a subclass of ``base``.
+
+    **Raises** UsageError that names the invalid part and the most similar valid name.
+    """
+    spec = split_share(text)
+    name, kind, options = find_attack(spec.attack, shipped, base, what)
+    minimum = 0 if name in shipped else -math.inf  # all options of shipped attacks are sizes
+    return AttackSpec(kind(**read_arguments(options, kind, f"{what} {name}", minimum=minimum)), spec.fraction)
+
+
+def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:
+    """Return the name, the class and the options in ``NAME:key=value,key=value``. **Raises** UsageError."""
+    name, _, options = text.partition(":")
+    kind = shipped.get(name)
+    if kind is None:
+        name, options = split_arguments(text)
+        kind = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
+    if isinstance(kind, type) and issubclass(kind, base):
+        return name, kind, options
+    for other, usage in _USAGES.items():
+        if isinstance(kind, type) and issubclass(kind, other):
+            raise UsageError(f"{name} is an attack by {usage}.")
+    raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see `flobc docs plugins`.")
+
+
+def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:
+    """Return the digest of an attack's code, or no bytes for a shipped attack. **Raises** UsageError."""
+    name = split_arguments(split_share(text).attack)[0]
+    return b"" if name in shipped else require_code(find_source(name, ATTACK_GROUP, "attack")).compute_digest()

@@ -1,0 +1,1 @@
+"""Runs many simulations with several seeds, and reports on them. It may know all of ``research``."""

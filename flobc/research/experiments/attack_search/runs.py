@@ -1,0 +1,184 @@
+"""Simulate the runs of a search, in this process or in workers. A process loads the data of a seed only once."""
+
+from __future__ import annotations
+
+import pickle
+import time
+from collections.abc import Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from dataclasses import dataclass
+from itertools import islice
+
+import cloudpickle  # type: ignore[import-untyped]
+
+from flobc.analysis.problem_notices import NoticeWatch
+from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.round_observers import Observer
+from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
+from flobc.errors import FlobcError, UsageError
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
+from flobc.host.process_pool import ProcessPool
+from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.task_api.task import Task
+from flobc.learning.tasks import get_task
+from flobc.preparation.data_shards import Shards, build_shards
+from flobc.preparation.run_sites import list_sites
+from flobc.protocol.trust import WEIGHT_ONE
+from flobc.research.simulation.engine import EngineDeps
+from flobc.research.simulation.faulty_engine import FaultyEngine
+from flobc.research.simulation.runner import open_stores
+from flobc.research.simulation.scenario_loader import SimulationSpec, read_simulation
+from flobc.research.simulation.simulate import prepare_chain
+
+LAST_ROUNDS = 3
+"""A run's result is the mean of so many last models, because a single model varies by about a point."""
+
+_worker: Simulator
+"""In a worker process: its simulator."""
+
+
+@dataclass(frozen=True)
+class Run:
+    """One simulation. The attacks include their shares. Without ``has_curve``, only the last models are tested."""
+
+    attack: str
+    validator_attack: str
+    seed: int
+    has_curve: bool = True
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of a run.
+
+    Attributes:
+        heights: The heights of the tested models, from 0.
+        tests: The loss and the metrics of each of these models.
+        weight: The attackers' share of a round's weight, as a mean over all rounds.
+        notices: The notices about the last rounds, as ``flobc run`` prints them.
+        named: How many attacking trainers these notices name.
+        accused: How many honest trainers they name.
+        stopped: Why the chain stopped before its last round, or no text.
+        seconds: How long the run took.
+    """
+
+    heights: list[int]
+    tests: list[dict[str, float]]
+    weight: float
+    notices: list[str]
+    named: int
+    accused: int
+    stopped: str
+    seconds: float
+
+
+class Simulator:
+    """Simulates the chain of a ``scenario``, which is YAML. ``task`` replaces the task that the scenario names."""
+
+    def __init__(self, scenario: str, task: Task | None) -> None:
+        self._scenario = scenario
+        self._task = task
+        self._loaded = task
+        self._shards: dict[int, Shards] = {}
+
+    def write_scenario(self, run: Run) -> str:
+        """Return the scenario with the attacks and the seed of a run."""
+        attacks = {"trainers": [run.attack]} | ({"validators": [run.validator_attack]} if run.validator_attack else {})
+        changes = build_node({"run": {"seed": run.seed}, "attacks": attacks})
+        return write_node(merge(parse_document("scenario", self._scenario)[1], changes))
+
+    def simulate(self, run: Run) -> Outcome:
+        """Return the outcome of a run, also if the chain stops. **Raises** UsageError for invalid input."""
+        started_s = time.monotonic()
+        simulation = read_simulation("scenario", self.write_scenario(run), task=self._task)
+        settings = simulation.settings
+        tests_from = 0 if run.has_curve or settings.patience else settings.rounds - LAST_ROUNDS + 1
+        outcome = self._simulate(simulation, tests_from, started_s)
+        # The last models of a chain that stopped early were not tested.
+        return self._simulate(simulation, 0, started_s) if outcome.stopped and tests_from > 1 else outcome
+
+    def _simulate(self, simulation: SimulationSpec, tests_from: int, started_s: float) -> Outcome:
+        settings = simulation.settings
+        set_device(settings.device)
+        task = self._loaded = self._loaded or get_task(settings.task)
+        if settings.seed not in self._shards:
+            self._shards = {settings.seed: build_shards(settings, task)}
+        prepared = prepare_chain(simulation, task)
+        stopped = ""
+        with open_stores(None, settings, prepared, simulation.text) as stores:
+            deps = EngineDeps(prepared, self._shards[settings.seed], stores, Observer(), 1, tests_from=tests_from)
+            engine = FaultyEngine(simulation, deps)
+            try:
+                engine.run(settings.rounds)
+            except UsageError:
+                raise
+            except FlobcError as error:  # stopping the chain is a success for an attacker
+                stopped = str(error)
+            finally:
+                engine.close()
+            blocks = [block for block in map(stores.blocks.get, range(1, engine.state.height + 1)) if block is not None]
+        names = {key.public_key: f"trainer {index}" for index, key in enumerate(prepared.trainers)}
+        attackers = {prepared.trainers[index].public_key for index in engine.attacks}
+        shares = sum(item.share for block in blocks for item in block.body.decisions if item.trainer in attackers)
+        sites = list_sites(prepared, self._shards[settings.seed])
+        notices = NoticeWatch(prepared.genesis.params, blocks, sites).list_notices()
+        parties = {key for notice in notices for key in notice.parties}
+        tests = dict(sorted(engine.collector.tests.items()))
+        return Outcome(
+            heights=list(tests),
+            tests=[test.values for test in tests.values()],
+            weight=shares / WEIGHT_ONE / max(1, len(blocks)),
+            notices=[notice.describe(Annotations(names, sites=sites)) for notice in notices],
+            named=len(parties & attackers),
+            accused=len(parties - attackers),
+            stopped=stopped,
+            seconds=time.monotonic() - started_s,
+        )
+
+
+class Workers:
+    """Simulates ``count`` runs at a time; a single one in this process. Call ``close`` to end the processes."""
+
+    def __init__(self, simulator: Simulator, count: int) -> None:
+        self._simulator = simulator
+        self._count = count
+        self._pool = None if count == 1 else ProcessPool(count, _initialize_worker, (_pickle(simulator),))
+
+    def simulate(self, runs: Iterable[Run]) -> Iterator[tuple[Run, Outcome]]:
+        """Yield each run when it ends. The next one is taken from ``runs`` only when a worker is free."""
+        if self._pool is None:
+            yield from ((run, self._simulator.simulate(run)) for run in runs)
+            return
+        waiting = iter(runs)
+        running: dict[Future[Outcome], Run] = {}
+        while True:
+            running |= {self._pool.submit(_simulate, run): run for run in islice(waiting, self._count - len(running))}
+            if not running:
+                return
+            for future in wait(running, return_when=FIRST_COMPLETED).done:
+                yield running.pop(future), self._pool.get_result(future)
+
+    def close(self) -> None:
+        """End the worker processes."""
+        if self._pool is not None:
+            self._pool.kill()
+
+
+def _pickle(simulator: Simulator) -> bytes:
+    # Unlike pickle, cloudpickle sends the classes and functions of a script, which workers cannot import.
+    try:
+        pickled: bytes = cloudpickle.dumps(simulator)
+    except Exception as error:  # copying a user's task may raise anything
+        raise UsageError(f"Workers cannot get the task ({error}); give its name, or use one worker.") from error
+    return pickled
+
+
+def _initialize_worker(pickled_simulator: bytes) -> None:
+    global _worker  # noqa: PLW0603 - the state of this worker
+    keep_freed_memory()
+    _worker = pickle.loads(pickled_simulator)
+
+
+def _simulate(run: Run) -> Outcome:
+    with reduced_garbage_collection():
+        return _worker.simulate(run)

@@ -1,0 +1,370 @@
+"""Search for the attack that harms a chain most.
+
+**Theory of operation.** The baseline is the chain with its attackers absent. Each trial is the same chain with one
+proposed attack, and all trials have the same seed, so that they differ only in the attack. The search prefers attacks
+that are lucky with this seed. So the worst few are repeated with other seeds, and only those results count.
+
+``search.json`` holds every proposal and every outcome, and is replaced after each run. No run is computed twice, so the
+same call resumes a search, or extends it by more trials.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import remove_unfinished
+from flobc.adapters.filesystem.text_files import load_json, load_text
+from flobc.chain.run_directory import lock_directory
+from flobc.config.attack_notation import AttackSpec
+from flobc.config.parameters import PARAMETERS, Given, read_values, spell
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import accept_plain, expand_path, share, whole
+from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
+from flobc.errors import FlobcError, UsageError
+from flobc.learning.task_api.task import Task
+from flobc.learning.tasks import get_task
+from flobc.learning.tasks.task_code import compute_code_digest
+from flobc.numerics.thread_pool import available_cores
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.resolve import resolve
+from flobc.protocol.parameter_fields import PPM
+from flobc.report.writer import build_json, write_files
+from flobc.research.experiments.attack_search.findings import (
+    WORST,
+    Comparison,
+    Finding,
+    choose_metric,
+    show_damage,
+    write_report,
+)
+from flobc.research.experiments.attack_search.proposals import (
+    Adversary,
+    Point,
+    load_trainer_family,
+    load_validator_family,
+)
+from flobc.research.experiments.attack_search.runs import Outcome, Run, Simulator, Workers
+from flobc.research.simulation.scenario import find_key
+from flobc.research.simulation.scenario_loader import SimulationSpec, check_simulation
+from flobc.text.formatting import show_count
+from flobc.version import __version__
+
+STATE = "search.json"
+CONFIRMED = 3
+"""So many of the worst trials are repeated with other seeds. With 3 seeds, this costs as much as 12 trials."""
+LIES = ("collusion", "inflation", "deflation")
+"""The default attacks of validators. The first helps in the known attacks."""
+
+
+@dataclass(frozen=True)
+class AttackSearchResult:
+    """What ``search_attacks`` returns. `flobc docs attack-search` describes the columns of its tables.
+
+    Attributes:
+        unit: What the damage is measured in: points of accuracy, or the task's first metric.
+        lost: The mean damage of the worst attack, with seeds that the search did not use.
+        lost_in_search: The damage of the same attack in the search.
+        attack: The trainers' attack, as for ``--attack``.
+        validator_attack: The validators' attack, or no text if they are honest.
+        noticed: How many of its runs with other seeds gave a notice.
+        command: The command line that repeats the worst of these runs. It lacks a task that was given as an object.
+        trials: One row per trial.
+        confirmations: One row per run with another seed.
+    """
+
+    unit: str
+    lost: float
+    lost_in_search: float
+    attack: str
+    validator_attack: str
+    noticed: int
+    command: str
+    trials: list[dict[str, Any]]
+    confirmations: list[dict[str, Any]]
+
+
+@dataclass(frozen=True)
+class SearchOptions:
+    """The arguments of ``search_attacks`` that concern the search. **Units**: shares in parts per million."""
+
+    attackers_ppm: int
+    lying_ppm: int
+    families: Sequence[str]
+    validator_families: Sequence[str]
+    trials: int
+    seeds: int
+    workers: int
+
+
+def search_attacks(
+    scenario: Path | str | Mapping[str, Any] | None = None,
+    *,
+    out: Path | str,
+    task: Task | str | None = None,
+    attackers: float | str = 0.3,
+    lying_validators: float | str = 0,
+    families: str | Sequence[str] = (),
+    validator_families: str | Sequence[str] = (),
+    trials: int = 50,
+    seeds: int = 3,
+    workers: int = 1,
+    **parameters: Any,
+) -> AttackSearchResult:
+    """Search the options of attacks for the one that harms a chain most, and write a report.
+
+    Args:
+        scenario: The chain, as for ``simulate``, but without attacks. Default: an empty scenario.
+        out: The directory of the report. A search that is there is resumed.
+        task: A name or an object, as for ``run``. It replaces the task that the scenario names.
+        attackers: The share of the trainers that attack, such as ``0.3`` or ``"30%"``.
+        lying_validators: The share of the validators that lie.
+        families: The trainers' attacks to search, as ``NAME`` or ``module:Class``. Options that follow as
+            ``:key=value`` stay fixed. Default: ``adaptive``, and ``false_statistics`` if the model has statistics.
+        validator_families: The same for lying validators. Default: ``collusion``, ``inflation`` and ``deflation``.
+        trials: How many attacks to try.
+        seeds: With how many other seeds the worst trials are repeated. These follow the chain's seed.
+        workers: How many runs are computed at a time; 0 means one per core. Only 1 gives a repeatable search.
+        **parameters: Parameters as for ``run``. They replace those of the scenario.
+
+    Returns:
+        The worst attack and what it costs, and all trials.
+
+    **Raises** UsageError if an argument is invalid, or ``out`` holds other files or another search; DataError if data
+    is missing; FlobcError if the chain stops without any attack.
+
+    Examples:
+        >>> from flobc import search_attacks
+        >>> chain = {"task": "digits:softmax", "preset": "fedavg", "rounds": 2}
+        >>> found = search_attacks(out="search", families="sign_flip:claim=20", trials=1, seeds=1, **chain)
+        >>> found.attack, found.lost > 50
+        ('sign_flip:claim=20,factor=1.0@0.3', True)
+    """
+    options = SearchOptions(
+        accept_plain(share(1)).read("attackers", spell(attackers)),
+        accept_plain(share()).read("lying_validators", spell(lying_validators)),
+        [families] if isinstance(families, str) else families,
+        [validator_families] if isinstance(validator_families, str) else validator_families,
+        whole(1).read("trials", spell(trials)),
+        whole(1).read("seeds", spell(seeds)),
+        whole(0).read("workers", spell(workers)),
+    )
+    given = read_values(parameters | ({"task": task} if isinstance(task, str) else {}))
+    own = None if isinstance(task, str) else task
+    return run_search(load_chain(scenario, given, own), own, options, expand_path(str(out)))
+
+
+def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, task: Task | None) -> SimulationSpec:
+    """Return a scenario whose text includes the ``given`` parameters. **Raises** UsageError, also if it has attacks."""
+    name = "scenario"
+    if scenario is None:
+        resolve(given, task, purpose="simulation")  # its messages name options instead of a scenario's lines
+    if scenario is None or isinstance(scenario, Mapping):
+        text = json.dumps(dict(scenario or {}), indent=1, default=spell)
+    else:
+        path = expand_path(str(scenario))
+        name = path.name
+        text = load_text(path, "scenario", "`flobc docs simulation`")
+    source, root = parse_document(name, text)
+    sections: dict[str, dict[str, str]] = {}
+    for parameter, value in given.items():
+        key = find_key(parameter)
+        if key is None:
+            raise UsageError(f"A search takes no {PARAMETERS[parameter].flag}; leave it out.")
+        section, _, field = key.partition(".")
+        sections.setdefault(section, {})[field] = PARAMETERS[parameter].show(value)
+    root = merge(root, build_node(sections))
+    simulation = check_simulation(source, root, task=task)
+    attacks = simulation.scenario.attacks
+    source.require(not (attacks.trainers or attacks.validators), "attacks", "are chosen by the search; leave them out.")
+    return SimulationSpec(simulation.scenario, simulation.settings, write_node(root))
+
+
+def run_search(
+    chain: SimulationSpec,
+    task: Task | None,
+    options: SearchOptions,
+    directory: Path,
+    say: Callable[[str], None] = lambda _: None,
+) -> AttackSearchResult:
+    """Do the work of ``search_attacks``. ``say`` gets a sentence about each finished run."""
+    settings = chain.settings
+    if AttackSpec("", options.attackers_ppm / PPM).count_attackers(settings.trainers) == settings.trainers:
+        raise UsageError("All trainers would attack, so there is no baseline; lower the share of attackers.")
+    adversary = _build_adversary(settings, task or get_task(settings.task), options)
+    if directory.is_dir() and not (directory / STATE).is_file() and any(directory.iterdir()):
+        raise UsageError(f"{directory} is not empty and holds no search; choose another --out.")
+    state = _State(directory, _compute_digest(chain, adversary, options))
+    simulator = Simulator(chain.text, task)
+    with lock_directory(directory), closing(Workers(simulator, options.workers or available_cores())) as workers:
+        remove_unfinished(directory)
+        search = _Search(adversary, options, settings.seed, state, workers, say)
+        trials = search.search()
+        findings = search.confirm(_choose_worst(trials))
+        worst = findings[0]
+        write_files(directory, {WORST: simulator.write_scenario(worst.worst.run)})
+        write_report(directory, _describe_chain(settings, options), trials, findings)
+    return AttackSearchResult(
+        unit=worst.found.metric.unit,
+        lost=worst.damage,
+        lost_in_search=worst.found.damage,
+        attack=worst.found.run.attack,
+        validator_attack=worst.found.run.validator_attack,
+        noticed=worst.noticed,
+        command=shlex.join(["flobc", "simulate", str(directory / WORST)]),
+        trials=[each.to_row() for each in trials],
+        confirmations=[each.to_row() for finding in findings for each in finding.repeated],
+    )
+
+
+def _build_adversary(settings: ResolvedSettings, task: Task, options: SearchOptions) -> Adversary:
+    """Return the families to search. This loads the data, so that mistakes are found before anything is written."""
+    if options.validator_families and not options.lying_ppm:
+        raise UsageError("An attack by validators needs validators that lie; add --lying-validators 25%.")
+    trainers = tuple(map(load_trainer_family, options.families or ["adaptive"]))
+    validators = tuple(map(load_validator_family, options.validator_families or LIES)) if options.lying_ppm else ()
+    build_shards(settings, task)  # before the model, because some tasks build it from examples
+    if not options.families and any(tensor.kind in ("buffer", "variance") for tensor in task.model_info().tensors):
+        trainers += (load_trainer_family("false_statistics"),)
+    return Adversary(trainers, validators)
+
+
+def _compute_digest(chain: SimulationSpec, adversary: Adversary, options: SearchOptions) -> str:
+    """Return a digest of what the outcome of a trial depends on."""
+    code = compute_code_digest(chain.settings.task)
+    inputs = (__version__, chain.scenario, chain.settings, code, adversary, options.attackers_ppm, options.lying_ppm)
+    return hashlib.sha256(repr(inputs).encode()).hexdigest()
+
+
+def _describe_chain(settings: ResolvedSettings, options: SearchOptions) -> str:
+    attackers = AttackSpec("", options.attackers_ppm / PPM).count_attackers(settings.trainers)
+    liars = options.lying_ppm and AttackSpec("", options.lying_ppm / PPM).count_attackers(settings.validators)
+    return (
+        f"The task is `{settings.task}`, with the preset `{settings.preset}`, the partition `{settings.partition}` and "
+        f"{show_count(settings.rounds, 'round')}. Attacking trainers: {attackers} of {settings.trainers}. Lying "
+        f"validators: {liars} of {settings.validators}."
+    )
+
+
+def _choose_worst(trials: Sequence[Comparison]) -> list[Comparison]:
+    """Return the worst trial and those of other families, because the next worst are often nearly the same attack."""
+    distinct = {each.run: each for each in reversed(trials)}.values()
+    ranked = sorted(distinct, key=lambda each: (-each.damage, each.number))
+    leaders = {each.group: each.number for each in reversed(ranked)}.values()
+    return sorted(ranked, key=lambda each: each.number not in leaders)[:CONFIRMED]
+
+
+class _State:
+    """The proposals and outcomes in a directory. **Raises** UsageError if they belong to another search."""
+
+    def __init__(self, directory: Path, digest: str) -> None:
+        self._directory = directory
+        self._digest = digest
+        self.points: list[Point] = []
+        self.outcomes: dict[Run, Outcome] = {}
+        if load_json(directory / STATE, self._read, "delete the directory and repeat the command") is None:
+            self.save()
+
+    def _read(self, data: Mapping[str, Any]) -> bool:
+        if data["digest"] != self._digest:
+            if len(data["outcomes"]) <= 1:  # no trial has finished, usually because of a mistake that is fixed now
+                return True
+            raise UsageError(
+                f"{self._directory} holds a search with another chain, adversary or code; choose another --out."
+            )
+        self.points = list(data["points"])
+        self.outcomes = {Run(**run): Outcome(**outcome) for run, outcome in data["outcomes"]}
+        return True
+
+    def save(self) -> None:
+        """Replace the file."""
+        outcomes = [(asdict(run), asdict(outcome)) for run, outcome in self.outcomes.items()]
+        data = {"digest": self._digest, "points": self.points, "outcomes": outcomes}
+        write_files(self._directory, {STATE: build_json(data)})
+
+
+@dataclass
+class _Search:
+    """The two phases of a search. Creating it computes the baseline, from which the metric follows."""
+
+    adversary: Adversary
+    options: SearchOptions
+    seed: int
+    state: _State
+    workers: Workers
+    say: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self._compute_baselines([self.seed])
+        self._metric = choose_metric(self.state.outcomes[self._build_baseline(self.seed)])
+
+    def search(self) -> list[Comparison]:
+        """Run all trials, and return them."""
+        for run in self._compute(self._propose()):
+            self._announce("trial", next(each for each in self._list_trials() if each.run == run))
+        return self._list_trials()
+
+    def confirm(self, trials: Sequence[Comparison]) -> list[Finding]:
+        """Repeat trials with other seeds. Return the findings, the worst first."""
+        seeds = range(self.seed + 1, self.seed + 1 + self.options.seeds)
+        self._compute_baselines(seeds)
+        numbers = {self._build_run(each.number, seed): each.number for seed in seeds for each in trials}
+        for run in self._compute(numbers):
+            self._announce(f"seed {run.seed}, trial", self._compare(numbers[run], run.seed))
+        findings = [Finding(each, [self._compare(each.number, seed) for seed in seeds]) for each in trials]
+        return sorted(findings, key=lambda finding: -finding.damage)
+
+    def _propose(self) -> Iterator[Run]:
+        points = self.state.points
+        for number in range(1, self.options.trials + 1):
+            if number > len(points):
+                results = [(points[each.number - 1], each.damage) for each in self._list_trials()]
+                points.append(self.adversary.propose(self.seed, number - 1, results))
+            yield self._build_run(number, self.seed)
+
+    def _compute(self, runs: Iterable[Run]) -> Iterator[Run]:
+        """Compute the runs that have no outcome yet, and yield each when it is stored."""
+        for run, outcome in self.workers.simulate(run for run in runs if run not in self.state.outcomes):
+            self.state.outcomes[run] = outcome
+            self.state.save()
+            yield run
+
+    def _compute_baselines(self, seeds: Iterable[int]) -> None:
+        runs = list(map(self._build_baseline, seeds))
+        for run in self._compute(runs):
+            self.say(f"seed {run.seed}, attackers absent: {self.state.outcomes[run].seconds:.1f} s")
+        for outcome in map(self.state.outcomes.__getitem__, runs):
+            if outcome.stopped:
+                raise FlobcError(f"There is no baseline, because the run without attackers failed. {outcome.stopped}")
+
+    def _build_baseline(self, seed: int) -> Run:
+        return Run(f"absent@{self.options.attackers_ppm / PPM:g}", "", seed)
+
+    def _build_run(self, number: int, seed: int) -> Run:
+        point = self.state.points[number - 1]
+        attack = f"{self.adversary.spell(point, 'trainers')}@{self.options.attackers_ppm / PPM:g}"
+        lie = self.adversary.spell(point, "validators")
+        return Run(attack, lie and f"{lie}@{self.options.lying_ppm / PPM:g}", seed, has_curve=seed != self.seed)
+
+    def _compare(self, number: int, seed: int) -> Comparison:
+        run = self._build_run(number, seed)
+        group = self.adversary.name_group(self.state.points[number - 1])
+        outcomes = self.state.outcomes
+        return Comparison(number, group, run, outcomes[run], outcomes[self._build_baseline(seed)], self._metric)
+
+    def _list_trials(self) -> list[Comparison]:
+        """Return the finished trials."""
+        numbers = range(1, min(len(self.state.points), self.options.trials) + 1)
+        finished = [number for number in numbers if self._build_run(number, self.seed) in self.state.outcomes]
+        return [self._compare(number, self.seed) for number in finished]
+
+    def _announce(self, what: str, result: Comparison) -> None:
+        outcome = result.attacked
+        notes = [result.group, f"{outcome.seconds:.1f} s", *["notice"] * bool(outcome.notices), outcome.stopped]
+        self.say(f"{what} {result.number}: {show_damage(result.damage)} lost ({', '.join(filter(None, notes))})")

@@ -1,0 +1,392 @@
+"""The definition of an experiment as a tree of pydantic models: simulations, measures, charts and claims."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+from pydantic import BeforeValidator, Field, PlainValidator
+
+from flobc.adapters.filesystem.text_files import load_text
+from flobc.config.directories import PACKAGE_DATA
+from flobc.config.file_validation import FileModel, parsed, read_model, require_text
+from flobc.config.value_types import ValueType, choice, number, switch, text, whole
+from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
+from flobc.errors import UsageError
+from flobc.research.experiments.measures import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
+from flobc.research.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
+from flobc.research.experiments.privacy_attacks.threat_models import POSITIONS
+from flobc.research.simulation.scenario import TrainerAttack
+from flobc.text.did_you_mean import suggest
+
+CHARTS = ("curves", "trust", "points", "heat_map", "images")
+VARIES = ("grid", "one_at_a_time")
+MAX_SEEDS = 1_000
+_NUMBER = re.compile(r"(\d+(?:\.\d+)?) ?(?:%|[a-zA-Z/]*)")
+_NAME = ValueType("NAME", "a name", str)
+_MEASURE = choice(*MEASURES)
+
+
+def _join_lines(value: object) -> str:
+    return " ".join(require_text(value, "sentences").split())
+
+
+def _get_map_node(value: Located) -> Node:
+    if not isinstance(value, dict):
+        raise ValueError("must be a map of keys.")
+    return value.node
+
+
+def _get_node(value: Located) -> Node:
+    if isinstance(value, dict):
+        raise ValueError("must be a value or a list, not a map; use points instead.")
+    return value.node
+
+
+Prose = Annotated[str, BeforeValidator(_join_lines)]
+"""One or more sentences, as one line."""
+Name = Annotated[str, parsed(_NAME)]
+Choices = dict[str, Name]
+"""The name of a point for some axes. ``_check_choices`` checks that they exist."""
+# Parts of scenarios stay YAML nodes. They are checked when they are merged, and errors must still name their lines.
+ScenarioPart = Annotated[Node, PlainValidator(_get_map_node)]
+ScenarioValue = Annotated[Node, PlainValidator(_get_node)]
+
+
+class Point(FileModel):
+    """One value of an axis. ``at``: its position, if the axis has numbers. ``simulation``: its changes to the scenario.
+
+    ``centralised`` replaces the federation by a single trainer that has all shards. With ``kept``, the optimizer keeps
+    its state through all rounds, and only the last model is tested. With ``restarted``, the optimizer starts again in
+    each round, as in a federation. ``best`` trains so for three times as long, and keeps the model with the lowest
+    validation loss. With ``per_site``, each site does that alone, on its own examples.
+
+    ``leakage`` names a privacy attack on the finished chain, and ``position`` the party that attacks.
+
+    ``worst_of`` lists attacks by trainers, usually one attack with several factors. Each is run, and the point shows
+    the one that does the most harm.
+    """
+
+    name: Name
+    at: Annotated[float | None, parsed(number())] = None
+    centralised: Annotated[str | None, parsed(choice("kept", "restarted", "best", "per_site"))] = None
+    leakage: Annotated[str | None, parsed(choice(*PRIVACY_ATTACKS))] = None
+    position: Annotated[str | None, parsed(choice(*POSITIONS))] = None
+    worst_of: tuple[TrainerAttack, ...] = ()
+    simulation: ScenarioPart | None = None
+
+
+class Axis(FileModel):
+    """A varied quantity: either ``points``, or the ``values`` of one ``key`` of the scenario."""
+
+    name: Name
+    key: Annotated[str | None, parsed(text("a key of a scenario, such as run.sync"))] = None
+    values: tuple[ScenarioValue, ...] = ()
+    points: tuple[Point, ...] = ()
+
+    @property
+    def numbers(self) -> bool:
+        """Whether every point has a number as its position on the axis."""
+        return all(point.at is not None for point in self.points)
+
+
+class Chart(FileModel):
+    """A chart. ``x`` names an axis of the part; for curves it is ``round``, ``time`` or ``bytes``.
+
+    ``lines`` names the axis whose points become lines, ``panels`` the axis whose points become panels. In a heat map
+    and for images, ``y`` names the axis for the rows. ``only`` selects one point of each other axis.
+    """
+
+    kind: Annotated[str, parsed(choice(*CHARTS))]
+    title: Annotated[str, parsed(text("a title"))]
+    measure: Annotated[str | None, parsed(_MEASURE)] = None
+    x: Name | None = None
+    y: Name | None = None
+    lines: Name | None = None
+    panels: Name | None = None
+    only: Choices = Field(default_factory=dict)
+    scale: Annotated[str, parsed(choice("linear", "log", "log_log"))] = "linear"
+    until: Annotated[float | None, parsed(number(above=True))] = None
+    """For curves over time: virtual seconds at which the chart ends."""
+
+
+class Part(FileModel):
+    """A set of trials. With ``vary: grid``, it has every combination of points.
+
+    With ``one_at_a_time``, one axis varies and all others stay at their first point.
+    """
+
+    name: Name
+    title: Annotated[str, parsed(text("a title"))] = ""
+    vary: Annotated[str, parsed(choice(*VARIES))] = "grid"
+    seeds: Annotated[int | None, parsed(whole(1, MAX_SEEDS))] = None
+    target: Annotated[float | None, parsed(number(above=True))] = None
+    """Test accuracy in percent that ``target_round`` and ``target_s`` refer to."""
+    baseline: Choices = Field(default_factory=dict)
+    """The points with which ``rounds_to_baseline`` compares a trial. On all other axes, it keeps the trial's points."""
+    fixed_time: Annotated[bool, parsed(switch(True, False))] = False
+    """Whether every simulation is meant to run until its ``time_limit``. If not, reaching the limit is a failure."""
+    simulation: ScenarioPart | None = None
+    axes: tuple[Axis, ...] = ()
+    measures: tuple[Annotated[str, parsed(_MEASURE)], ...] = ()
+    charts: tuple[Chart, ...] = ()
+
+    def get_axis(self, name: str) -> Axis:
+        """Return the axis with this name, which must exist."""
+        return next(axis for axis in self.axes if axis.name == name)
+
+
+class Claim(FileModel):
+    """A published or wanted property, and how to check it.
+
+    The checked value is ``measure`` at the points ``of``. ``less`` names other points. For each seed, the value there
+    is subtracted from the value at ``of``. ``over`` names an axis. Every point of this axis is checked.
+
+    A claim has one of four conditions. ``at_most`` and ``at_least`` are bounds for the value. ``highest`` and
+    ``lowest`` name the point of the axis ``over`` that must have the highest or lowest value.
+    """
+
+    claim: Prose
+    source: Prose
+    published: Prose = ""
+    differs: Prose = ""
+    """Why our setting differs from the published one, or why our result must differ."""
+    part: Name
+    measure: Annotated[str, parsed(_MEASURE)]
+    of: Choices = Field(default_factory=dict)
+    less: Choices | None = None
+    over: Name | None = None
+    at_most: Annotated[float | None, parsed(number(-1e9))] = None
+    at_least: Annotated[float | None, parsed(number(-1e9))] = None
+    highest: Name | None = None
+    lowest: Name | None = None
+
+
+class Experiment(FileModel):
+    """A question, the simulations that answer it, and the claims to check."""
+
+    title: Annotated[str, parsed(text("a title"))]
+    question: Prose
+    notes: tuple[Prose, ...] = ()
+    seeds: Annotated[int, parsed(whole(1, MAX_SEEDS))] = 5
+    first_seed: Annotated[int, parsed(whole(0, 2**31))] = 1
+    """A report can so use other seeds than those with which its rules were tuned."""
+    simulation: ScenarioPart | None = None
+    quick: ScenarioPart | None = None
+    """Changes that ``--quick`` makes to every simulation."""
+    parts: tuple[Part, ...] = ()
+    paper: tuple[Claim, ...] = ()
+
+
+def build_point(path: str, node: Node) -> Point:
+    """Return the point for one value of the scenario key ``path``.
+
+    If the value is a number, it is also the position.
+    """
+    name = str(node.value) if isinstance(node.value, str) else "+".join(str(item.value) for item in node.value)
+    match = _NUMBER.fullmatch(name)
+    # The values come from a checked file, and a node is not what the field ``simulation`` reads.
+    return Point.model_construct(name=name, at=float(match[1]) if match else None, simulation=nest(path, node))
+
+
+PAGE = "`flobc docs experiments`"
+_SUFFIX = ".yaml"
+_TARGETED = ("target_round", "target_s")
+_NEEDED = {
+    "curves": ("x",),
+    "trust": (),
+    "points": ("measure", "x"),
+    "heat_map": ("measure", "x", "y"),
+    "images": ("y",),
+}
+"""Required keys of each kind of chart."""
+_IGNORED = {
+    "curves": ("measure", "y"),
+    "trust": ("measure", "x", "y", "lines"),
+    "points": ("y",),
+    "heat_map": ("lines",),
+    "images": ("measure", "x", "lines"),
+}
+"""Keys that each kind of chart does not use."""
+CURVE_XS = ("round", "time", "bytes")
+
+
+@dataclass(frozen=True, eq=False)
+class ExperimentFile:
+    """An experiment with its name and its file's text."""
+
+    name: str
+    text: str
+    experiment: Experiment
+
+
+def list_experiments() -> dict[str, Path]:
+    """Return the shipped experiments by name."""
+    paths = {path.stem: path for path in (PACKAGE_DATA / "examples" / "experiments").glob(f"*{_SUFFIX}")}
+    return dict(sorted(paths.items()))
+
+
+def load_experiment(given: str) -> ExperimentFile:
+    """Load an experiment. ``given`` is the name of a shipped experiment or the path of a file.
+
+    **Raises** UsageError for an unknown name or an invalid file, DataError if the file cannot be read.
+    """
+    if given.endswith((_SUFFIX, ".yml")) or "/" in given:
+        path = Path(given)
+    else:
+        known = list_experiments()
+        if given not in known:
+            names = f"There are {', '.join(known)}" if known else "None came with this installation"
+            raise UsageError(
+                f"There is no experiment {given!r}{suggest(given, known)} {names}. The path of a YAML file works too."
+            )
+        path = known[given]
+    return read_experiment(path.name, load_text(path, "experiment", PAGE))
+
+
+def read_experiment(name: str, text: str) -> ExperimentFile:
+    """Like ``load_experiment``, but parse ``text``. **Raises** UsageError that names the file, line and key."""
+    source, root = parse_document(name, text, "experiment", PAGE)
+    experiment = read_model(Experiment, source, root)
+    source.require(experiment.parts, "parts", "must have at least one part.")
+    _check_names(source, "parts", (part.name for part in experiment.parts))
+    parts = tuple(_check_part(source, f"parts.{index}", part) for index, part in enumerate(experiment.parts))
+    experiment = experiment.model_copy(update={"parts": parts})
+    for index, claim in enumerate(experiment.paper):
+        _check_claim(source, f"paper.{index}", claim, experiment)
+    return ExperimentFile(Path(name).stem, text, experiment)
+
+
+def _check_names(source: SourceFile, path: str, names: Iterable[str]) -> None:
+    seen: set[str] = set()
+    for index, name in enumerate(names):
+        at = f"{path}.{index}"
+        has = f"has the name {name!r}"
+        source.require(name not in seen, at, f"{has}, which another item has too; rename one.")
+        source.require("/" not in name, at, f"{has}, but names must not contain a slash; remove it.")
+        seen.add(name)
+
+
+def _check_part(source: SourceFile, path: str, part: Part) -> Part:
+    source.require(part.axes, f"{path}.axes", "must have at least one axis.")
+    _check_names(source, f"{path}.axes", (axis.name for axis in part.axes))
+    axes = tuple(_check_axis(source, f"{path}.axes.{index}", axis) for index, axis in enumerate(part.axes))
+    part = part.model_copy(update={"axes": axes})
+    _check_leakage(source, path, part)
+    others = [axis.name for axis in axes if axis.name not in part.baseline]
+    _check_choices(source, f"{path}.baseline", part.baseline, part, others)
+    searched = [axis for axis in axes if any(point.worst_of for point in axis.points)]
+    source.require(len(searched) <= 1, f"{path}.axes", "have worst_of on several axes; keep it on one of them.")
+    for index, name in enumerate(part.measures):
+        _check_target(source, f"{path}.measures.{index}", name, part)
+    for index, chart in enumerate(part.charts):
+        _check_chart(source, f"{path}.charts.{index}", chart, part)
+    return part
+
+
+def _check_axis(source: SourceFile, path: str, axis: Axis) -> Axis:
+    has_key = axis.key is not None
+    has_values = bool(axis.values)
+    has_points = bool(axis.points)
+    source.require(has_key == has_values, path, "has only one of key and values; give both, or give points.")
+    source.require(has_key != has_points, path, "needs either points, or a key with values.")
+    points = axis.points if axis.key is None else tuple(build_point(axis.key, node) for node in axis.values)
+    _check_names(source, f"{path}.{'points' if axis.points else 'values'}", (point.name for point in points))
+    return axis.model_copy(update={"points": points})
+
+
+def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
+    """Check that every trial has both an attack and a position, or that no trial has either."""
+    attacked, seen = (
+        any(all(getattr(point, name) is not None for point in axis.points) for axis in part.axes)
+        for name in ("leakage", "position")
+    )
+    has_some = any(
+        point.leakage is not None or point.position is not None for axis in part.axes for point in axis.points
+    )
+    sentence = "measures leakage, so it needs an axis whose points all have the key {}; add it."
+    needed = has_some or any(name in LEAKAGE_MEASURES for name in part.measures)
+    source.require(attacked or not needed, path, sentence.format("leakage"))
+    source.require(seen or not needed, path, sentence.format("position"))
+
+
+def _check_target(source: SourceFile, path: str, measure: str | None, part: Part) -> None:
+    sentence = f"is {measure}, which requires a target; add the key target to the part."
+    source.require(measure not in _TARGETED or part.target is not None, path, sentence)
+    sentence = f"is {measure}, which requires a baseline; add the key baseline to the part."
+    source.require(measure != BASELINE_MEASURE or part.baseline, path, sentence)
+
+
+def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> None:
+    kind = f"a chart of the kind {chart.kind}"
+    for name in _NEEDED[chart.kind]:
+        source.require(getattr(chart, name) is not None, path, f"is {kind} and lacks the key {name}; add it.")
+    for name in _IGNORED[chart.kind]:
+        source.require(getattr(chart, name) is None, f"{path}.{name}", f"has no effect on {kind}; leave it out.")
+    _check_target(source, f"{path}.measure", chart.measure, part)
+    used: list[str] = []
+    for name in ("x", "y", "lines", "panels"):
+        value = getattr(chart, name)
+        if value is None or (name == "x" and chart.kind == "curves"):
+            continue
+        _require_axis(source, f"{path}.{name}", value, part)
+        sentence = f"is {value}, which the chart already shows; choose another axis."
+        source.require(value not in used, f"{path}.{name}", sentence)
+        used.append(value)
+    if chart.kind == "curves":
+        sentence = f"must be {' or '.join(CURVE_XS)} for curves, not {chart.x!r}."
+        source.require(chart.x in CURVE_XS, f"{path}.x", sentence)
+    _check_choices(source, f"{path}.only", chart.only, part, used)
+
+
+def _check_claim(source: SourceFile, path: str, claim: Claim, experiment: Experiment) -> None:
+    parts = {part.name: part for part in experiment.parts}
+    sentence = f"is {claim.part!r}, but there is no such part{suggest(claim.part, parts)}"
+    source.require(claim.part in parts, f"{path}.part", sentence)
+    part = parts[claim.part]
+    _check_target(source, f"{path}.measure", claim.measure, part)
+    wanted = [name for name in ("at_most", "at_least", "highest", "lowest") if getattr(claim, name) is not None]
+    source.require(len(wanted) == 1, path, "needs exactly one of at_most, at_least, highest and lowest.")
+    used = [] if claim.over is None else [claim.over]
+    for axis in used:
+        _require_axis(source, f"{path}.over", axis, part)
+    if wanted[0] in ("highest", "lowest"):
+        sentence = f"has the key {wanted[0]}, so it must have the key over and must not have the key less."
+        source.require(used and claim.less is None, path, sentence)
+        _require_point(source, f"{path}.{wanted[0]}", getattr(claim, wanted[0]), part.get_axis(used[0]))
+    _check_choices(source, f"{path}.of", claim.of, part, used)
+    if claim.less is not None:
+        # ``less`` may select one point of the axis ``over``
+        left = [name for name in used if name not in claim.less]
+        _check_choices(source, f"{path}.less", claim.less, part, left)
+
+
+def _check_choices(source: SourceFile, path: str, choices: Choices, part: Part, used: list[str]) -> None:
+    """Check that one point is selected for every axis that is not in ``used``.
+
+    Axes in ``used`` are shown with all their points. With ``one_at_a_time``, the first point of an axis is the default.
+    """
+    for name, point in choices.items():
+        at = f"{path}.{name}"
+        _require_axis(source, at, name, part)
+        source.require(name not in used, at, "is an axis that is shown with all its points; leave it out here.")
+        _require_point(source, at, point, part.get_axis(name))
+    for axis in part.axes if part.vary == "grid" else ():
+        sentence = f"must select a point of the axis {axis.name!r}; add it."
+        source.require(axis.name in used or axis.name in choices, path, sentence)
+
+
+def _require_axis(source: SourceFile, path: str, name: str, part: Part) -> None:
+    names = [axis.name for axis in part.axes]
+    if name not in names:
+        raise source.build_error(path, f"names the axis {name!r}{suggest(name, names)} There are {', '.join(names)}.")
+
+
+def _require_point(source: SourceFile, path: str, name: str, axis: Axis) -> None:
+    names = [point.name for point in axis.points]
+    if name not in names:
+        sentence = f"names {name!r}{suggest(name, names)} The axis {axis.name} has {', '.join(names)}."
+        raise source.build_error(path, sentence)

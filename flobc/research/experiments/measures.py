@@ -1,0 +1,490 @@
+"""The measures of experiments. A measure computes one number from a trial's record."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import statistics
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.problem_notices import NoticeWatch
+from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import Observer, RoundReport
+from flobc.chain.run_directory import Stores
+from flobc.chain.verification import verify_chain
+from flobc.errors import FlobcError, UsageError
+from flobc.learning.data.partitioning import BY_SITE
+from flobc.learning.data.site_results import train_alone
+from flobc.learning.task_api.task import Examples, Task, Vector, concatenate
+from flobc.learning.tasks import get_task
+from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import build_shards
+from flobc.preparation.run_sites import list_sites
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.messages import Seal, decode_record
+from flobc.protocol.quorum import get_quorum
+from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
+from flobc.report.traffic import compute_traffic
+from flobc.research.attacks.poisoning import Backdoor
+from flobc.research.attacks.registry import build_attacks
+from flobc.research.experiments.privacy_attacks.evaluation import attack_chain
+from flobc.research.simulation.engine import EngineDeps
+from flobc.research.simulation.faulty_engine import FaultyEngine
+from flobc.research.simulation.result_tables import Results
+from flobc.research.simulation.runner import open_stores
+from flobc.research.simulation.scenario_loader import SimulationSpec, read_simulation
+from flobc.research.simulation.simulate import build_results, prepare_chain
+from flobc.version import __version__
+
+Record = dict[str, Any]
+
+LAST_ROUNDS = 5
+"""``settled_accuracy`` is the mean accuracy of this many last rounds, because the accuracy of one model fluctuates."""
+BASELINE_MEASURE = "rounds_to_baseline"
+"""The measure whose target is the final accuracy of the part's baseline with the same seed."""
+_PERCENT = 100
+_POINTS = "points"
+_MINUTE_MS = 60_000
+
+
+@dataclass(frozen=True)
+class TrialResult:
+    """The result of one trial: its record, and the time and memory of the run that produced it.
+
+    ``position`` selects an attacker's results, if the trial measures leakage. ``attack`` is the attack
+    that was selected as the worst, if the trial's point has ``worst_of``.
+    """
+
+    record: Record
+    seconds: float | None = None
+    memory_bytes: int | None = None
+    position: str | None = None
+    attack: str | None = None
+
+    def get_column(self, name: str) -> list[Any]:
+        """Return one value per round."""
+        column: list[Any] = self.record["rounds"].get(name, [])
+        return column
+
+    def list_tests(self) -> list[tuple[int, int, float]]:
+        """Return the round, the virtual time in milliseconds and the test accuracy in percent of each tested model."""
+        columns = (self.get_column(name) for name in ("height", "virtual_ms", "test_accuracy"))
+        return [
+            (height, at_ms, _PERCENT * accuracy)
+            for height, at_ms, accuracy in zip(*columns, strict=True)
+            if accuracy is not None
+        ]
+
+
+Compute = Callable[[TrialResult, float | None], float | None]
+
+
+@dataclass(frozen=True)
+class Measure:
+    """A number about a trial.
+
+    ``compute`` gets the trial's result and the target accuracy in percent. It returns the number, or None if the trial
+    does not have this number.
+    """
+
+    title: str
+    unit: str
+    compute: Compute
+    timed: bool = False
+    """Whether the number depends on the machine and is therefore not reproducible."""
+
+    @property
+    def possible(self) -> Range:
+        """The range of possible values."""
+        return {"%": PERCENT, _POINTS: (-100.0, 100.0)}.get(self.unit, NOT_NEGATIVE)
+
+    @property
+    def label(self) -> str:
+        """Title and unit."""
+        return f"{self.title} ({self.unit})" if self.unit else self.title
+
+
+def _of_tests(choose: Callable[[list[tuple[int, int, float]]], float], *, at_target: bool = False) -> Compute:
+    """Return a function that applies ``choose`` to a trial's tests. If there are no tests, the function returns None.
+
+    With ``at_target``, only tests with at least the target accuracy count.
+    """
+
+    def compute(trial: TrialResult, target: float | None) -> float | None:
+        tests = [test for test in trial.list_tests() if not at_target or (target is not None and test[2] >= target)]
+        return choose(tests) if tests else None
+
+    return compute
+
+
+def _ratio(value: Callable[[TrialResult], float | None], count: Callable[[TrialResult], float]) -> Compute:
+    """Return a function that divides ``value`` by ``count``. It returns None if ``value`` is None or ``count`` is 0."""
+
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        numerator = value(trial)
+        by = count(trial)
+        return None if numerator is None or not by else numerator / by
+
+    return compute
+
+
+def _per_round(value: Callable[[TrialResult], float | None]) -> Compute:
+    return _ratio(value, lambda trial: trial.record["height"])
+
+
+def _of_record(name: str, factor: int = 1) -> Compute:
+    return _ratio(
+        lambda trial: None if trial.record.get(name) is None else factor * float(trial.record[name]), lambda _: 1
+    )
+
+
+def _of_trainers(name: str, choose: Callable[[str], bool], combine: Callable[[list[float]], float]) -> Compute:
+    """Return a function that applies ``combine`` to the column ``name`` of some trainers.
+
+    ``choose`` selects trainers by the name of their attack, which is empty for honest trainers.
+    """
+
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        columns = trial.record["trainers"]
+        values = [value for value, attack in zip(columns[name], columns["attack"], strict=True) if choose(attack)]
+        return _PERCENT * combine(values) if values else None
+
+    return compute
+
+
+def _of_leakage(*names: str) -> Compute:
+    """Return a function that reads what was ``leakage`` or ``guessed`` from a position.
+
+    With two names, it subtracts the second value from the first.
+    """
+
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        leakage = [trial.record.get("leakage", {}).get(name, {}).get(trial.position) for name in names]
+        return None if None in leakage else float(leakage[0] - sum(leakage[1:]))
+
+    return compute
+
+
+def _count_rounds_to_baseline(trial: TrialResult, baseline: float | None) -> float | None:
+    """Return the first round with the accuracy ``baseline``. Without one, return the last round plus 1.
+
+    Leaving out the seeds that never reach the baseline would make the mean look better.
+    """
+    tests = trial.list_tests()
+    if baseline is None or not tests:
+        return None
+    return next((height for height, _, accuracy in tests if accuracy >= baseline), tests[-1][0] + 1)
+
+
+def _count_rejected(trial: TrialResult) -> int:
+    return sum(sum(counts.values()) for counts in trial.get_column("rejected"))
+
+
+MEASURES: dict[str, Measure] = {
+    "final_accuracy": Measure("test accuracy of the last round", "%", _of_tests(lambda tests: tests[-1][2])),
+    "settled_accuracy": Measure(
+        f"test accuracy, mean of the last {LAST_ROUNDS} rounds",
+        "%",
+        _of_tests(lambda tests: statistics.fmean(test[2] for test in tests[-LAST_ROUNDS:])),
+    ),
+    "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: max(test[2] for test in tests))),
+    "best_round": Measure("round of the best", "", _of_tests(lambda tests: max(tests, key=lambda test: test[2])[0])),
+    "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
+    BASELINE_MEASURE: Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
+    "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
+    "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
+    "virtual_s": Measure("virtual time in all", "s", lambda trial, _: float(trial.record["virtual_ms"]) / 1000),
+    "rounds_per_minute": Measure(
+        "rounds a virtual minute",
+        "1/min",
+        _ratio(lambda trial: _MINUTE_MS * trial.record["height"], lambda trial: trial.record["virtual_ms"]),
+    ),
+    "height": Measure("blocks", "", _of_record("height")),
+    "accepted": Measure("updates accepted a round", "", _per_round(lambda trial: sum(trial.get_column("accepted")))),
+    "rejected_share": Measure(
+        "updates rejected",
+        "%",
+        _ratio(
+            lambda trial: _PERCENT * _count_rejected(trial),
+            lambda trial: _count_rejected(trial) + sum(trial.get_column("accepted")),
+        ),
+    ),
+    "payload_bytes": Measure("payload a round", "B", _per_round(lambda trial: sum(trial.get_column("payload_bytes")))),
+    "bits_per_parameter": Measure("bits a parameter, round and trainer", "", _of_record("bits_per_parameter")),
+    "log_bytes": Measure("log a round", "B", _per_round(lambda trial: sum(trial.get_column("log_bytes")))),
+    "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
+    "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
+    "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("mean_weight", bool, sum)),
+    "highest_trust": Measure("highest trust share", "%", _of_trainers("trust_share", lambda _: True, max)),
+    "lowest_trust": Measure("lowest trust share", "%", _of_trainers("trust_share", lambda _: True, min)),
+    "lowest_honest_trust": Measure(
+        "lowest trust share of an honest trainer", "%", _of_trainers("trust_share", lambda name: not name, min)
+    ),
+    "stopped": Measure(
+        "chains that did not reach the last round",
+        "%",
+        lambda trial, _: _PERCENT * float(trial.record["status"] != "finished"),
+    ),
+    "warned": Measure("runs that end with a notice", "%", _of_record("warned", _PERCENT)),
+    "mistake_found": Measure("runs in which the mistaken site stands out", "%", _of_record("mistake_found", _PERCENT)),
+    "healthy_named": Measure("runs in which a healthy site stands out", "%", _of_record("healthy_named", _PERCENT)),
+    "forks": Measure("heights with two certificates", "", _of_record("forks")),
+    "evidence": Measure("keys convicted", "", _of_record("evidence")),
+    "found": Measure("private data found", "%", _of_leakage("found")),
+    "guessed": Measure("found by guessing", "%", _of_leakage("guessed")),
+    "advantage": Measure("more than guessing", _POINTS, _of_leakage("found", "guessed")),
+    "seconds": Measure("processor time", "s", lambda trial, _: trial.seconds, timed=True),
+    "seconds_per_round": Measure("processor time a round", "s", _per_round(lambda trial: trial.seconds), timed=True),
+    "memory_mib": Measure("most memory", "MiB", _ratio(lambda trial: trial.memory_bytes, lambda _: 2**20), timed=True),
+}
+
+
+MAX_NAMED = 100
+"""With more trainers than this, a record has no rows about single trainers."""
+MAX_FOLLOWED = 20
+"""With more trainers than this, a record does not list each trainer's trust by round."""
+_DIGITS = 6
+_ROUND_NAMES = (
+    *("height", "virtual_ms", "closing", "test_accuracy", "test_loss", "metric", "loss", "accepted", "rejected"),
+    *("unused", "payload_bytes", "log_bytes", "mean_staleness", "max_staleness", "awake"),
+)
+_TRAINER_NAMES = ("examples", "training_ms", "trust_share", "mean_weight", "accepted", "rejected", "attack")
+
+
+class TrustRecorder(Observer):
+    """Records each trainer's trust after each round."""
+
+    def __init__(self) -> None:
+        self.shares: dict[int, list[float]] = defaultdict(list)
+
+    def on_round(self, report: RoundReport) -> None:
+        """Record a round."""
+        for index, trainer in list(report.trainers.items())[: MAX_FOLLOWED + 1]:
+            self.shares[index].append(round(trainer.trust_share, _DIGITS))
+
+
+LEAKAGE_MEASURES = ("found", "guessed", "advantage")
+
+
+def measure(text: str, centralised: str | None, leakage: str | None, data_directory: Path | None) -> Record:
+    """Run a trial and return its record. ``leakage`` names a privacy attack on the finished chain.
+
+    **Raises** UsageError for an invalid simulation, DataError if data is missing, VerificationError if the chain is
+    invalid.
+    """
+    simulation = read_simulation("trial.yaml", text, data_directory=data_directory)
+    task = get_task(simulation.settings.task)
+    if centralised == "per_site":
+        return measure_sites_alone(simulation, task)
+    if centralised is not None:
+        return measure_central(simulation, task, centralised)
+    if leakage is None:
+        return measure_simulation(simulation, task)
+    with TemporaryDirectory(prefix="flobc-trial-") as folder:
+        record = measure_simulation(simulation, task, Path(folder))
+        parties = prepare_chain(simulation, task), build_shards(simulation.settings, task)
+        return record | {"leakage": attack_chain(Path(folder), *parties, simulation.settings.seed, leakage)}
+
+
+def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path | None = None) -> Record:
+    """Run a simulation to its end and return its record. A chain that stops early is a valid result too.
+
+    The chain is kept in ``directory``, or else in memory.
+    """
+    prepared = prepare_chain(simulation, task)
+    shards = build_shards(simulation.settings, task)
+    recorder = TrustRecorder()
+    with open_stores(directory, simulation.settings, prepared, simulation.text) as stores:
+        simulated = FaultyEngine(simulation, EngineDeps(prepared, shards, stores, recorder, workers=1))
+        stopped = ""
+        try:
+            simulated.run(simulation.settings.rounds)
+        except FlobcError as error:
+            if type(error) is not FlobcError:
+                raise
+            stopped = str(error)
+        finally:
+            simulated.close()
+        verify_chain(StoresReader(prepared.genesis, stores), full=False)
+        results = build_results(simulation, simulated, shards)
+        is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
+        vector = stores.models.get(simulated.state.head.header.model)
+        attackers = {prepared.trainers[index].public_key for index in simulated.attacks}
+        traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
+        return {
+            **_describe(results, recorder),
+            "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
+            "bits_per_parameter": traffic.bits_per_parameter,
+            "status": ("time over" if is_over else "stopped") if stopped else "finished",
+            "reason": stopped,
+            "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),
+            "worst_site": None if vector is None else find_worst_site(simulation, shards.measure_sites(task, vector)),
+            "forks": count_forks(stores),
+            "evidence": len(simulated.state.core.convicted),
+            **measure_notices(simulated.state, stores, list_sites(prepared, shards), task, attackers),
+        }
+
+
+def measure_notices(
+    state: ChainState, stores: Stores, sites: Sequence[SiteNodes], task: Task, attackers: set[bytes]
+) -> Record:
+    """Return whether a chain ends with a notice, and who stands out: in a notice, or in the table of sites.
+
+    A task that simulates a mistake names the site in ``mistaken_site``. All others that do not attack are healthy.
+    """
+    watch = NoticeWatch(state.genesis.params, filter(None, map(stores.blocks.get, range(1, state.height + 1))), sites)
+    notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
+    named = {key for notice in notices for key in notice.parties}
+    if (table := watch.build_table()) is not None:
+        named |= {bytes.fromhex(row.trainer) for row in table.rows if row.finding}
+    mistaken = {site.trainer for site in sites if site.name == getattr(task, "mistaken_site", None)}
+    return {
+        "warned": bool(notices),
+        "mistake_found": mistaken <= named if mistaken else None,
+        "healthy_named": bool(named - mistaken - attackers),
+    }
+
+
+def _describe(results: Results, recorder: TrustRecorder) -> Record:
+    rounds = [item.to_row() for item in results.rounds]
+    trainers = [item.to_row() for item in results.trainers] if len(results.trainers) <= MAX_NAMED else []
+    followed = len(results.trainers) <= MAX_FOLLOWED
+    return {
+        "version": __version__,
+        "head": results.head,
+        "height": results.height,
+        "virtual_ms": results.virtual_ms,
+        "network_bytes": results.network_bytes,
+        "rounds": {name: [_get_value(row, name) for row in rounds] for name in _ROUND_NAMES},
+        "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
+        "trust": [shares for _, shares in sorted(recorder.shares.items())] if followed else [],
+    }
+
+
+def _get_value(row: dict[str, Any], name: str) -> Any:
+    value = row[name]
+    return round(value, _DIGITS) if isinstance(value, float) else value
+
+
+def find_worst_site(simulation: SimulationSpec, accuracies: list[float] | None) -> float | None:
+    """Return the lowest accuracy of ``Shards.measure_sites`` among the honest trainers, or None if there is none."""
+    attackers = build_attacks(simulation.settings)
+    sites = enumerate(accuracies or ())
+    honest = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
+    return round(min(honest), _DIGITS) if honest else None
+
+
+def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, test: Examples) -> float | None:
+    """Return the share of marked test examples that the last model assigns to the backdoor's target class.
+
+    Without a backdoor, return None.
+    """
+    attack = next((item for item in build_attacks(simulation.settings).values() if isinstance(item, Backdoor)), None)
+    if attack is None:
+        return None
+    return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
+
+
+def count_forks(stores: Stores) -> int:
+    """Return the number of heights at which two headers have a quorum of seals in the log."""
+    sealers: dict[tuple[int, bytes], set[bytes]] = defaultdict(set)
+    for data in stores.log.read():
+        record = decode_record(data)
+        if isinstance(record, Seal):
+            sealers[record.height, record.header].add(record.validator)
+    validators = {
+        height: block.header.validators for height, _ in sealers if (block := stores.blocks.get(height)) is not None
+    }
+    certified = [
+        height
+        for (height, _), keys in sealers.items()
+        if height in validators and len(keys.intersection(validators[height])) >= get_quorum(len(validators[height]))
+    ]
+    return len(certified) - len(set(certified))
+
+
+def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record:
+    """Train one model on all shards together, and test it. ``kind`` is a point's ``centralised``."""
+    settings = simulation.settings
+    prepared = prepare_chain(simulation, task)
+    shards = build_shards(settings, task)
+    alike = settings.partition == "shared"
+    examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
+    vector = prepared.initial_model
+    # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
+    times, calls = (settings.rounds, 1) if kind == "kept" else (1, settings.rounds)
+    epochs = prepared.settings.training.epochs
+    steps = prepared.settings.training.steps
+    training = dataclasses.replace(
+        prepared.settings.training,
+        epochs=None if epochs is None else epochs * times,
+        steps=None if steps is None else steps * times * settings.trainers,
+    )
+    tests = []
+    if kind == "best":
+        rounds = [training.at_round(height) for height in range(settings.rounds)]
+        vector = train_alone(task, vector, examples, concatenate(list(shards.validators)), rounds)
+        tests.append(task.evaluate(vector, shards.test))
+    else:
+        for call in range(calls):
+            vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
+            tests.append(task.evaluate(vector, shards.test))
+    columns = {"test_accuracy": [test.accuracy for test in tests], "test_loss": [test.loss for test in tests]}
+    return _describe_without_chain(simulation, columns, shards.measure_sites(task, vector))
+
+
+def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
+    """Let each site train its own model, and test it on its own kind of data. The mean is weighted by their sizes.
+
+    A site without test examples is not in the mean. **Raises** UsageError unless each site has its own validation
+    data, and the test data can be divided by site.
+    """
+    settings = simulation.settings
+    if settings.validator_partition != BY_SITE:
+        raise UsageError(f"A site alone needs its own validation data; set data.validator_partition to {BY_SITE}.")
+    prepared = prepare_chain(simulation, task)
+    shards = build_shards(settings, task)
+    rounds = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
+    accuracies = []
+    for site in range(settings.trainers):
+        vector = train_alone(task, prepared.initial_model, shards.trainers[site], shards.validators[site], rounds)
+        everywhere = shards.measure_sites(task, vector)
+        if everywhere is None:
+            raise UsageError(
+                "A site alone is tested on its own kind of data; give the test set all groups and classes."
+            )
+        accuracies.append(everywhere[site])
+    sizes = {site: len(shards.trainers[site]) for site, accuracy in enumerate(accuracies) if not math.isnan(accuracy)}
+    mean = statistics.fmean([accuracies[site] for site in sizes], list(sizes.values())) if sizes else math.nan
+    return _describe_without_chain(simulation, {"test_accuracy": [mean]}, accuracies)
+
+
+def _describe_without_chain(
+    simulation: SimulationSpec, columns: dict[str, list[float]], sites: list[float] | None
+) -> Record:
+    """Return the record of a training whose last rounds have the test results in ``columns``."""
+    last = simulation.settings.rounds
+    count = len(columns["test_accuracy"])
+    return {
+        "version": __version__,
+        "status": "finished",
+        "reason": "",
+        "head": "",
+        "height": last,
+        "virtual_ms": 0,
+        "rounds": {
+            "height": list(range(last - count + 1, last + 1)),
+            "virtual_ms": [0] * count,
+            **{name: [round(value, _DIGITS) for value in values] for name, values in columns.items()},
+        },
+        "trainers": {name: [] for name in _TRAINER_NAMES},
+        "trust": [],
+        "worst_site": find_worst_site(simulation, sites),
+    }

@@ -1,0 +1,177 @@
+"""Attack a finished chain from every position, and compare what is found with the trainers' private examples.
+
+**Theory of operation.** From its holdings, a party computes which changes of the model it knows: each update that it
+can decrypt, and what remains of the public model's change without these updates. So a party that can decrypt nothing
+still knows how the public model changed. Each trainer is attacked with the change that the fewest trainers caused.
+
+The finding is compared with the examples from which the trainer learnt, and then with as many examples of the test set,
+from which nobody learnt. The second result is what guessing achieves.
+"""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import numpy as np
+
+from flobc.learning.frameworks.pytorch.batches import list_used
+from flobc.learning.task_api.task import Examples, concatenate
+from flobc.node.seeds import derive_seed
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import PreparedChain
+from flobc.research.experiments.privacy_attacks.base import (
+    AttackResult,
+    BackgroundKnowledge,
+    ObservedChange,
+    Table,
+    flatten,
+)
+from flobc.research.experiments.privacy_attacks.image_serialization import encode_pictures
+from flobc.research.experiments.privacy_attacks.known_model_changes import PublicRound, list_changes, read_last_round
+from flobc.research.experiments.privacy_attacks.linear_inversion import Reconstruction
+from flobc.research.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
+from flobc.research.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
+
+MAX_PICTURES = 8
+ORIGINAL = "original"
+SAMPLE = "closest of the sample"
+"""The names of private images, and of the most similar images in the attackers' sample.
+
+What comes back is also chosen by its similarity. So only this comparison shows what it is worth.
+"""
+_VICTIMS = {"gradient": 1}
+"""How many trainers are attacked, for attacks that take seconds for each. Other attacks attack all trainers but one."""
+_GUESSES = 10
+"""Number of sets of unrelated examples with which a finding is compared."""
+
+
+@dataclass(frozen=True, eq=False)
+class Result:
+    """How much an attack found, and how much guessing finds, in percent. ``images``: what came back of the originals.
+
+    A number is None if the private data have no secret of this kind.
+    """
+
+    found: float | None
+    guessed: float | None
+    images: Table | None
+
+
+@dataclass
+class LeakageEvaluation:
+    """A chain under attack, the data of its nodes, and the seed from which both were made.
+
+    The last trainer is never attacked, because it is one of the attackers.
+    """
+
+    chain: ObservedChain
+    shards: Shards
+    seed: int
+    _findings: dict[tuple[str, bytes], AttackResult] = field(default_factory=dict)
+    _results: dict[tuple[str, int, bytes], Result] = field(default_factory=dict)
+
+    @cached_property
+    def background(self) -> BackgroundKnowledge:
+        """What every attacker knows. Its sample of similar examples is the validators' data."""
+        prepared = self.chain.prepared
+        sample = concatenate(list(self.shards.validators))
+        training = prepared.settings.training.at_round(self.last.block.height - 1)
+        return BackgroundKnowledge(prepared.task, prepared.genesis.model, training, sample)
+
+    @cached_property
+    def last(self) -> PublicRound:
+        """The round under attack."""
+        reader = self.chain.open()
+        return read_last_round(reader.genesis, reader.records(), reader.model)
+
+    def measure(self, attack: str) -> dict[str, Any]:
+        """Return as JSON data how much an attack finds from each position, and how much guessing finds.
+
+        If the attack recovers images, the data also contain some originals and what came back.
+        """
+        victims = range(len(self.shards.trainers) - 1)[: _VICTIMS.get(attack)]
+        results = {name: self.attack(attack, hold(self.chain), victims) for name, hold in POSITIONS.items()}
+        data: dict[str, Any] = {
+            "found": {name: result.found for name, result in results.items()},
+            "guessed": {name: result.guessed for name, result in results.items()},
+        }
+        images = {name: result.images for name, result in results.items() if result.images is not None}
+        if images:
+            private = concatenate([self._get_private(victim) for victim in victims])[:MAX_PICTURES]
+            sample = flatten(self.background.sample)
+            images = {
+                ORIGINAL: flatten(private),
+                SAMPLE: Reconstruction(sample, sample).find_closest(private),
+                **images,
+            }
+            data["shape"] = list(self.background.inputs.shape[1:])
+            low = float(self.background.inputs.min())
+            high = float(self.background.inputs.max())
+            data["images"] = {name: encode_pictures(rows[:MAX_PICTURES], low, high) for name, rows in images.items()}
+        return data
+
+    def attack(self, attack: str, holdings: PartyView, victims: Sequence[int]) -> Result:
+        """Attack some trainers from one position."""
+        genesis = self.chain.prepared.genesis
+        training = self.chain.prepared.settings.training
+        known = list_changes(genesis, holdings, training, self.last)
+        results = []
+        for victim in victims:
+            key = self.chain.prepared.trainers[victim].public_key
+            causes = [item for item in known if key in item.trainers]
+            if causes:  # otherwise the update was rejected, so no model depends on it, and it cannot be decrypted
+                closest = min(causes, key=lambda item: len(item.trainers))
+                results.append(self._attack_trainer(attack, victim, closest.change))
+        images = [result.images for result in results if result.images is not None]
+        return Result(
+            _average([result.found for result in results]),
+            _average([result.guessed for result in results]),
+            np.concatenate(images) if images and len(images) == len(victims) else None,
+        )
+
+    def _attack_trainer(self, attack: str, victim: int, change: ObservedChange) -> Result:
+        """Attack a trainer with a change. Several positions know the same changes, so results are kept."""
+        key = attack, victim, change.difference.tobytes()
+        if key not in self._results:
+            finding = self._find(attack, change)
+            private = self._get_private(victim)
+            images = finding.find_closest(private) if isinstance(finding, Reconstruction) else None
+            others = self._choose_others(victim, len(private))
+            self._results[key] = Result(finding.compare(private), finding.guess(others), images)
+        return self._results[key]
+
+    def _find(self, attack: str, change: ObservedChange) -> AttackResult:
+        key = attack, change.difference.tobytes()
+        if key not in self._findings:
+            self._findings[key] = PRIVACY_ATTACKS[attack](change, self.background)
+        return self._findings[key]
+
+    def _get_private(self, trainer: int) -> Examples:
+        """Return the examples from which a trainer learnt in the last round."""
+        shard = self.shards.trainers[trainer]
+        base = self.last.block.height - 1
+        seed = derive_seed(self.seed, "train", trainer, base, 0)
+        return shard[list_used(len(shard), self.chain.prepared.settings.training, seed)]
+
+    def _choose_others(self, trainer: int, count: int) -> list[Examples]:
+        """Return several random sets of ``count`` examples from which nobody learnt."""
+        rng = np.random.default_rng(derive_seed(self.seed, "others", trainer))
+        test = self.shards.test
+        return [test[rng.permutation(len(test))[:count]] for _ in range(_GUESSES)]
+
+
+def attack_chain(root: Path, prepared: PreparedChain, shards: Shards, seed: int, attack: str) -> dict[str, Any]:
+    """Return what an attack finds from each position on the chain in the run's directory ``root``, as JSON data."""
+    with TemporaryDirectory(prefix="flobc-leakage-") as folder:
+        return LeakageEvaluation(ObservedChain(root, prepared, Path(folder)), shards, seed).measure(attack)
+
+
+def _average(values: Sequence[float | None]) -> float | None:
+    known = [value for value in values if value is not None]
+    return round(statistics.fmean(known), 3) if known else None

@@ -1,0 +1,157 @@
+"""Compute which changes of the model a party knows from what it holds."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from flobc.errors import DataError, NotFoundError, PayloadFault
+from flobc.learning.frameworks.pytorch.batches import count_steps
+from flobc.learning.task_api.task import TrainSettings, Vector
+from flobc.node.aggregation import UpdateEngine, build_optimizer
+from flobc.numerics.codecs.chunking import decode_update
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
+from flobc.protocol.trust import WEIGHT_ONE
+from flobc.research.experiments.privacy_attacks.base import ObservedChange
+from flobc.research.experiments.privacy_attacks.mask_removal import remove_masks
+from flobc.research.experiments.privacy_attacks.threat_models import PartyView
+
+
+@dataclass(frozen=True, eq=False)
+class KnownChange:
+    """A change of the model that a party knows, and the keys of the trainers whose updates caused it."""
+
+    trainers: frozenset[bytes]
+    change: ObservedChange
+
+
+@dataclass(frozen=True, eq=False)
+class PublicRound:
+    """The last round of a chain: its block, the model before it, and this model plus the round's aggregate.
+
+    Everybody can compute them. A server optimiser hides nothing, because its moments follow from the public models.
+    With the codec ``sparse``, steps are rounded, and so the aggregate is an estimate. ``opened`` is the state in
+    which the round began.
+    """
+
+    block: Block
+    before: Vector
+    after: Vector
+    opened: ChainState
+
+
+def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[[bytes], Vector | None]) -> PublicRound:
+    """Read the last round from the log. **Raises** DataError if there is no block or no model."""
+    initial = build_initial_state(genesis)
+    steps = [step for step in fold_log(initial, log) if step.committed is not None]
+    missing = DataError("Leakage is measured in a chain's last round, but this chain has no block or lacks its models.")
+    if not steps:
+        raise missing
+
+    def load(digest: bytes) -> Vector:
+        vector = get_model(digest)
+        if vector is None:
+            raise missing
+        return vector
+
+    parent = steps[-1].before.head.header
+    block = steps[-1].after.head
+    before = load(parent.model)
+    after = load(block.header.model)
+    if block.header.optimizer.steps > parent.optimizer.steps:
+        if is_optimizer_state_private(genesis.params):
+            headers = [step.before.head.header for step in steps] + [block.header]
+            change = _estimate_pseudo_gradient(genesis, [load(header.model) for header in headers])
+        else:
+            old = load(parent.optimizer.moments[0]) if parent.optimizer.moments else np.zeros_like(before)
+            change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
+        trained = genesis.model.count("train")
+        after = np.concatenate([(before + change)[:trained], after[trained:]], dtype=np.float32)
+    return PublicRound(block, before, after, steps[-2].after if steps[1:] else initial)
+
+
+def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray[np.float64]:
+    """Return the round's aggregate, from the server optimiser's first moment before and after it (AGG-41..AGG-43)."""
+    optimizer = build_optimizer(genesis.params.optimizer)
+    added = new.astype(np.float64) - optimizer.momentum * old.astype(np.float64)
+    return added / (1 - optimizer.momentum) if optimizer.name in ("adam", "yogi") else added
+
+
+def _estimate_pseudo_gradient(genesis: Genesis, models: list[Vector]) -> NDArray[np.float64]:
+    """Return the last round's aggregate from all models, as if no step had been rounded (AGG-41, AGG-42).
+
+    For adaptive optimisers it is the last step itself, which has about the direction of the aggregate.
+    """
+    optimizer = build_optimizer(genesis.params.optimizer)
+    beta = optimizer.momentum
+    moment = change = np.zeros(len(models[0]))
+    for before, after in itertools.pairwise(models):
+        step = after.astype(np.float64) - before
+        if not step.any():  # the block accepted nothing, and the moment stayed
+            continue
+        if optimizer.name == "momentum":
+            change = step / optimizer.learning_rate - beta * moment
+        elif optimizer.name == "nesterov":
+            change = (step / optimizer.learning_rate - beta * beta * moment) / (1 + beta)
+        else:
+            change = step
+        moment = beta * moment + change
+    return change
+
+
+def list_changes(
+    genesis: Genesis, holdings: PartyView, training: TrainSettings, last: PublicRound
+) -> list[KnownChange]:
+    """Return the updates that a party can decrypt, and the change of the public model without them.
+
+    Updates with an older base than the last block's parent are ignored.
+    """
+    engine = UpdateEngine(genesis, holdings.reader)
+    known = []
+    weights = {item.update: item.share / WEIGHT_ONE for item in last.block.body.decisions if item.share}
+    rest = last.after - last.before
+    hidden = []
+    for decision, header in zip(last.block.body.decisions, last.block.body.headers, strict=True):
+        update = _read_update(engine, holdings, decision.update, last.opened)
+        if update is None:
+            hidden += [header] if decision.update in weights else []
+            continue
+        rest = rest - np.float32(weights.get(decision.update, 0)) * update
+        if header.base_height == last.block.height - 1:
+            known.append(_describe([header], last.before, update, training))
+    if hidden:
+        share = sum(weights[header.update_id] for header in hidden)
+        known.append(_describe(hidden, last.before, rest / np.float32(share), training))
+    return known
+
+
+def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opened: ChainState) -> Vector | None:
+    payload = holdings.payloads.get(update)
+    genesis = engine.genesis
+    if payload is None:
+        return None
+    if genesis.params.secure_aggregation:
+        return remove_masks(opened, holdings.masking_keys, payload)
+    try:
+        return decode_update(engine.read(payload), engine.layout, engine.steps.codec, genesis.model.chunk_size).update
+    except (NotFoundError, PayloadFault):
+        return None
+
+
+def _describe(headers: list[UpdateHeader], base: Vector, difference: Vector, training: TrainSettings) -> KnownChange:
+    """Return a change with the numbers of examples and steps behind it, which follow from the public headers."""
+    steps = [count_steps(header.num_examples, training) for header in headers]
+    examples = [
+        min(header.num_examples, count * training.batch_size) for header, count in zip(headers, steps, strict=True)
+    ]
+    change = ObservedChange(base, difference, sum(examples), max(steps))
+    return KnownChange(frozenset(header.trainer for header in headers), change)

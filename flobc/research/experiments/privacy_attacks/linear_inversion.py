@@ -1,0 +1,86 @@
+"""Recover examples from the change of a linear layer, and compare what comes back with the originals."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from flobc.learning.task_api.task import Examples, Vector
+from flobc.protocol.genesis import ModelSpec, place_tensors
+from flobc.research.experiments.privacy_attacks.base import (
+    AttackResult,
+    BackgroundKnowledge,
+    ObservedChange,
+    Table,
+    flatten,
+)
+
+_MIN_CHANGE = 1e-6
+
+
+@dataclass(frozen=True, eq=False)
+class Reconstruction(AttackResult):
+    """Guesses of private examples, and the attacker's ``sample``. **Shapes**: ``guesses`` (M, F), ``sample`` (N, F).
+
+    Similar examples are common, so a similar guess proves nothing. An example counts as recovered if one of the guesses
+    is more similar to it than the whole sample.
+    """
+
+    guesses: Table
+    sample: Table
+
+    def compare(self, examples: Examples) -> float:
+        """Return how many of the examples were recovered, in percent."""
+        guessed, known = (_compute_likeness(examples, rows) for rows in (self.guesses, self.sample))
+        return 100 * float((guessed.max(axis=1, initial=-1) > known.max(axis=1)).mean())
+
+    def find_closest(self, examples: Examples) -> Table:
+        """Return the most similar guess for each example, or zeros if there are no guesses. **Shapes**: (N, F)."""
+        if not len(self.guesses):
+            return np.zeros_like(flatten(examples))
+        closest: Table = self.guesses[_compute_likeness(examples, self.guesses).argmax(axis=1)]
+        return closest
+
+
+def _compute_likeness(examples: Examples, rows: Table) -> Table:
+    """Return the correlation of each example with each row. **Shapes**: (N, M)."""
+    likeness: Table = _standardise(flatten(examples)) @ _standardise(rows).T
+    return likeness
+
+
+def _standardise(rows: Table) -> Table:
+    centred = rows - rows.mean(axis=1, keepdims=True)
+    lengths: Table = np.linalg.norm(centred, axis=1, keepdims=True)
+    scaled: Table = np.divide(centred, lengths, out=np.zeros_like(centred), where=lengths > 0)
+    return scaled
+
+
+def invert_linear_layer(change: ObservedChange, background: BackgroundKnowledge) -> Reconstruction:
+    """Divide the change of the first layer's weights by the change of its biases.
+
+    For each neuron, the result is a mixture of the examples that activated it, often of a single one. If the first
+    layer is not linear, nothing comes back.
+
+    **Source**: Phong et al. 2018; Geiping et al. 2020, proposition 3.1.
+    """
+    sample = flatten(background.sample)
+    layer = find_linear_layer(background.model, change.difference, sample.shape[1])
+    if layer is None:
+        return Reconstruction(sample[:0], sample)
+    weights, biases = layer
+    moved = np.abs(biases) > _MIN_CHANGE
+    return Reconstruction(weights[moved] / biases[moved, None], sample)
+
+
+def find_linear_layer(model: ModelSpec, vector: Vector, inputs: int) -> tuple[Table, Table] | None:
+    """Return the weights and biases of the first linear layer with this number of inputs, or None.
+
+    **Shapes**: (outputs, inputs) and (outputs,).
+    """
+    places = {tensor.name: (tensor.shape, start, stop) for tensor, start, stop in place_tensors(model.tensors)}
+    for name, (shape, start, stop) in places.items():
+        bias = places.get(f"{name.removesuffix('weight')}bias")
+        if len(shape) == 2 and shape[1] == inputs and bias is not None:
+            return vector[start:stop].reshape(shape), vector[bias[1] : bias[2]]
+    return None

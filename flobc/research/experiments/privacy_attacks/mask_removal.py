@@ -1,0 +1,49 @@
+"""Try to remove the masks of a single update, with all masking keys that a party holds (spec/MASK.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from flobc.learning.task_api.task import Vector
+from flobc.node.masked_updates import apply_masked_sum, build_masked_coding
+from flobc.ports.stores import Payload
+from flobc.protocol.blocks import FACTOR_ONE
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.identity import Identity
+from flobc.protocol.masking import Cohort, Party, Seeds, Unmasking, deal, mask_peaks, open_box, sort_seeds
+from flobc.protocol.secret_sharing import combine_shares
+
+
+def remove_masks(state: ChainState, keys: Mapping[bytes, Identity], payload: Payload) -> Vector | None:
+    """Return an update from the head of ``state``, or None if these private masking keys, by member, do not open it.
+
+    Running variances are never negative in the result. **Shapes**: (D,).
+    """
+    cohort = state.core.cohort
+    header = payload.header
+    if cohort is None or header.masking is None or not keys:
+        return None
+    seeds = _find_seeds(state, cohort, keys, payload)
+    if mask_peaks(header.masking.peaks, seeds.negate())[-1]:
+        return None
+    unmasking = Unmasking(seeds, cohort.exponents, cohort.trainers[header.trainer].levels, ())
+    zeros = np.zeros(state.genesis.model.size, np.float32)
+    return apply_masked_sum(build_masked_coding(state.genesis), zeros, [payload.chunks], unmasking, FACTOR_ONE)
+
+
+def _find_seeds(state: ChainState, cohort: Cohort, keys: Mapping[bytes, Identity], payload: Payload) -> Seeds:
+    """Return the best guess of an update's seeds. Colluding validators open all their shares, whatever is listed."""
+    trainer = payload.header.trainer
+    if trainer in keys:
+        return deal(Party(trainer, keys[trainer], state.head_digest, cohort), state.quorum).seeds
+    shares = {
+        number: open_box(Party(key, keys[key], state.head_digest, cohort), trainer, payload.chunks[0], [trainer])
+        for number, key in enumerate(cohort.validators, 1)
+        if key in keys
+    }
+    others = enumerate(cohort.trainers) if shares else ()
+    return sort_seeds(
+        [(trainer, other, combine_shares({number: own[at] for number, own in shares.items()})) for at, other in others]
+    )

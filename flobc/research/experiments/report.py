@@ -1,0 +1,359 @@
+"""Write an experiment's report: question, claims with verdicts, tables, charts, and how to repeat it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.report.confidence_intervals import INTERVALS, get_interval
+from flobc.report.plots import AxisLabels, Gallery, HeatPanel, Line, Panel, draw_heat, draw_images, draw_lines
+from flobc.report.writer import build_json, write_files
+from flobc.research.experiments.definition import Chart, Experiment
+from flobc.research.experiments.measures import MEASURES
+from flobc.research.experiments.privacy_attacks.evaluation import ORIGINAL, SAMPLE
+from flobc.research.experiments.privacy_attacks.image_serialization import Pictures, decode_pictures
+from flobc.research.experiments.statistics import (
+    Curve,
+    PartResults,
+    Points,
+    Verdict,
+    build_bytes_curve,
+    build_round_curve,
+    build_time_curve,
+    build_trust_curves,
+)
+from flobc.research.experiments.trials import Failure, list_combinations
+from flobc.text.formatting import build_csv, build_table
+from flobc.version import __version__
+
+_ACCURACY = "test accuracy (%)"
+_TRUST = "share of all trust (%)"
+_ROUND = "round"
+_CURVE_LABELS = {"round": _ROUND, "time": "virtual time (s)", "bytes": "sent and received by one trainer (MB)"}
+
+
+def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
+    """Write a chart to ``path`` with the suffixes .png and .svg. Return False if the chart has no measured values."""
+    if chart.kind == "heat_map":
+        return _draw_heat_map(chart, part_results, path)
+    if chart.kind == "images":
+        return _draw_images(chart, part_results, path)
+    build = {"curves": _build_curves, "trust": _build_trust, "points": _build_points}[chart.kind]
+    panels = [
+        Panel(name, tuple(build(chart, part_results, at))) for name, at in _vary(chart.panels, part_results, chart.only)
+    ]
+    panels = [panel for panel in panels if panel.lines]
+    if panels:
+        draw_lines(_build_labels(chart, part_results), panels, path)
+    return bool(panels)
+
+
+def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
+    """Draw the first seed's private images, and what came back at each point of the axis ``y``."""
+    galleries = []
+    for title, chosen in _vary(chart.panels, part_results, chart.only):
+        rows: dict[str, Pictures] = {}
+        for name, points in _vary(chart.y, part_results, chosen):
+            for result in list(part_results.get_seeds(part_results.select_points(points)).values())[:1]:
+                images = decode_pictures(result.record.get("leakage", {}))
+                shown = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: result.position}
+                rows |= {label: images[row] for label, row in shown.items() if row in images}
+        if rows:
+            galleries.append(Gallery(title, rows))
+    if galleries:
+        draw_images(chart.title, galleries, path)
+    return bool(galleries)
+
+
+def _build_labels(chart: Chart, part_results: PartResults) -> AxisLabels:
+    if chart.kind == "trust":
+        return AxisLabels(chart.title, _ROUND, _TRUST, whole_x=True)
+    log_x = chart.scale in ("log", "log_log")
+    log_y = chart.scale == "log_log"
+    if chart.kind == "curves":
+        x = _CURVE_LABELS[str(chart.x)]
+        return AxisLabels(chart.title, x, _ACCURACY, whole_x=x == _ROUND, log_x=log_x, log_y=log_y)
+    axis = part_results.part.get_axis(str(chart.x))
+    names = () if axis.numbers else tuple(point.name for point in axis.points)
+    return AxisLabels(chart.title, axis.name, MEASURES[str(chart.measure)].label, names, log_x=log_x, log_y=log_y)
+
+
+def _vary(name: str | None, part_results: PartResults, chosen: dict[str, str]) -> Iterator[tuple[str, dict[str, str]]]:
+    """For each point of the axis ``name``, yield its name, and the ``chosen`` points with this point added.
+
+    Without an axis, yield an empty name with the ``chosen`` points.
+    """
+    if name is None:
+        yield "", chosen
+        return
+    for point in part_results.part.get_axis(name).points:
+        yield point.name, {**chosen, name: point.name}
+
+
+def _build_curves(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
+    for name, points in _vary(chart.lines, part_results, chosen):
+        results = list(part_results.get_seeds(part_results.select_points(points)).values())
+        if chart.x == "time":
+            curve = build_time_curve(results, chart.until)
+        else:
+            curve = build_bytes_curve(results) if chart.x == "bytes" else build_round_curve(results)
+        if curve.xs:
+            yield _build_line(name, curve)
+
+
+def _build_trust(_: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
+    curves = build_trust_curves(list(part_results.get_seeds(part_results.select_points(chosen)).values()))
+    for trainer, curve in enumerate(curves):
+        yield _build_line(f"trainer {trainer}", curve)
+
+
+def _build_points(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
+    axis = part_results.part.get_axis(str(chart.x))
+    for name, points in _vary(chart.lines, part_results, chosen):
+        measured = [
+            (float(index if point.at is None or not axis.numbers else point.at), estimate)
+            for index, point in enumerate(axis.points)
+            if (
+                estimate := part_results.estimate(
+                    part_results.select_points({**points, axis.name: point.name}), str(chart.measure)
+                )
+            )
+        ]
+        if measured:
+            yield _build_line(name, Curve(*zip(*measured, strict=True)), bars=True)
+
+
+def _build_line(name: str, curve: Curve, *, bars: bool = False) -> Line:
+    estimates = curve.estimates
+    return Line(name, curve.xs, [estimate.mean for estimate in estimates], list(map(get_interval, estimates)), bars)
+
+
+def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
+    columns, rows = (part_results.part.get_axis(str(name)) for name in (chart.x, chart.y))
+    row_names, column_names = (tuple(point.name for point in axis.points) for axis in (rows, columns))
+
+    def get_mean(chosen: dict[str, str], row: str, column: str) -> float | None:
+        points = part_results.select_points({**chosen, columns.name: column, rows.name: row})
+        estimate = part_results.estimate(points, str(chart.measure))
+        return None if estimate is None else estimate.mean
+
+    panels = [
+        HeatPanel(
+            title,
+            row_names,
+            column_names,
+            tuple(tuple(get_mean(chosen, row, column) for column in column_names) for row in row_names),
+        )
+        for title, chosen in _vary(chart.panels, part_results, chart.only)
+    ]
+    if all(value is None for panel in panels for row in panel.values for value in row):
+        return False
+    draw_heat(AxisLabels(f"{chart.title}: {MEASURES[str(chart.measure)].label}", columns.name, rows.name), panels, path)
+    return True
+
+
+REPORT = "report"
+_WORDS = {True: "met", False: "NOT met", None: "open"}
+_MAX_FAILURES = 20
+
+
+@dataclass(frozen=True)
+class ExperimentSummary:
+    """The verdicts of an experiment and how it was run: command, seeds, machines, and missing or failed trials."""
+
+    verdicts: Sequence[Verdict]
+    command: str
+    seeds: str
+    machines: Sequence[str]
+    trials: int
+    missing: int
+    failures: Sequence[Failure]
+    seconds: float
+
+
+def write_report(
+    directory: Path, name: str, experiment: Experiment, all_results: Sequence[PartResults], summary: ExperimentSummary
+) -> None:
+    """Write ``report.md``, ``report.csv``, ``trials.csv``, ``report.json`` and the pictures into ``directory``."""
+    rows = [row for part in all_results for row in _iterate_rows(part)]
+    measures = list(dict.fromkeys(name for part in experiment.parts for name in part.measures))
+    titles = [
+        *("part", "point", "seeds", "unfinished"),
+        *(title for item in measures for title in (item, f"{item}_low", f"{item}_high", f"{item}_seeds")),
+    ]
+    texts = {
+        f"{REPORT}.csv": build_csv(titles, rows),
+        "trials.csv": build_csv(
+            ["part", "point", "seed", "status", "height", "head", *measures],
+            [row for part in all_results for row in _iterate_trials(part)],
+        ),
+        f"{REPORT}.json": build_json(_describe(name, experiment, rows, summary.verdicts)),
+        f"{REPORT}.md": _build_markdown(
+            name, experiment, all_results, list(_draw_all(directory, all_results)), summary
+        ),
+    }
+    write_files(directory, texts)
+
+
+def _list_points(part_results: PartResults) -> list[Points]:
+    return [tuple(point.name for point in points) for points in list_combinations(part_results.part)]
+
+
+def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
+    """Yield one row per point.
+
+    It contains each measure's mean, the ends of its confidence interval, and its number of seeds.
+    """
+    for points in _list_points(part_results):
+        results = part_results.get_seeds(points)
+        row: dict[str, Any] = {"part": part_results.part.name, "point": "/".join(points), "seeds": len(results)}
+        row["unfinished"] = sum(result.record["status"] != "finished" for result in results.values())
+        for name in part_results.part.measures:
+            if MEASURES[name].timed:
+                continue
+            estimate = part_results.estimate(points, name)
+            row[f"{name}_seeds"] = len(part_results.get_values(points, name))
+            if estimate is not None:
+                row[name] = round(estimate.mean, 6)
+                for end, value in (("low", estimate.low), ("high", estimate.high)):
+                    row[f"{name}_{end}"] = "" if value is None else round(value, 6)
+        yield row
+
+
+def _iterate_trials(part_results: PartResults) -> Iterator[dict[str, Any]]:
+    for points in _list_points(part_results):
+        for seed, result in part_results.get_seeds(points).items():
+            record = result.record
+            point = "/".join(points if result.attack is None else (*points, result.attack))
+            row = {"part": part_results.part.name, "point": point, "seed": seed}
+            row |= {name: record[name] for name in ("status", "height", "head")}
+            for name in part_results.part.measures:
+                value = part_results.get_values(points, name).get(seed)
+                if value is not None and not MEASURES[name].timed:
+                    row[name] = round(value, 6)
+            yield row
+
+
+def _describe(
+    name: str, experiment: Experiment, rows: list[dict[str, Any]], verdicts: Sequence[Verdict]
+) -> dict[str, Any]:
+    return {
+        "experiment": name,
+        "version": __version__,
+        "title": experiment.title,
+        "claims": [
+            {
+                "claim": verdict.claim.claim,
+                "met": verdict.met,
+                "found": verdict.explanation,
+                "source": verdict.claim.source,
+            }
+            for verdict in verdicts
+        ],
+        "points": rows,
+    }
+
+
+def _draw_all(directory: Path, all_results: Sequence[PartResults]) -> Iterator[tuple[str, str, str]]:
+    """Write each chart as PNG and SVG. Yield the chart's part, its title, and its file name without suffix."""
+    for part in all_results:
+        for index, chart in enumerate(part.part.charts, 1):
+            name = f"{part.part.name}-{index}"
+            if draw_chart(chart, part, directory / name):
+                yield part.part.name, chart.title, name
+
+
+def _build_markdown(
+    name: str,
+    experiment: Experiment,
+    all_results: Sequence[PartResults],
+    pictures: Sequence[tuple[str, str, str]],
+    summary: ExperimentSummary,
+) -> str:
+    lines = [f"# {experiment.title}", "", experiment.question, ""]
+    if summary.missing:
+        lines += [f"**Incomplete: {summary.missing} of {summary.trials} trials are missing.**", ""]
+    lines += _build_claims(summary.verdicts)
+    for part in all_results:
+        lines += [f"## {part.part.title or part.part.name}", "", *_build_part(part), ""]
+        for owner, title, file in pictures:
+            if owner == part.part.name:
+                lines += [f"![{title}]({file}.png)", ""]
+    if experiment.notes:
+        lines += ["## What to keep in mind", "", *(f"- {note}" for note in experiment.notes), ""]
+    lines += _build_failures(summary.failures)
+    lines += ["## How it was measured", "", *_build_conditions(name, summary)]
+    return "\n".join(lines) + "\n"
+
+
+def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
+    if not verdicts:
+        return []
+    rows = []
+    for verdict in verdicts:
+        claim = verdict.claim
+        said = f"{claim.claim}" + (f" Published: {claim.published}." if claim.published else "")
+        here = verdict.explanation + (f". {claim.differs}" if claim.differs else "")
+        rows.append((said, claim.source, here, f"**{_WORDS[verdict.met]}**"))
+    return ["## What was claimed, and what is found here", "", *build_table(("claim", "source", "here", ""), rows), ""]
+
+
+def _build_part(part_results: PartResults) -> list[str]:
+    axes = [axis.name for axis in part_results.part.axes]
+    titles = [*axes, *(MEASURES[name].label for name in part_results.part.measures), "seeds"]
+    is_searched = any(point.worst_of for axis in part_results.part.axes for point in axis.points)
+    rows = []
+    for points in _list_points(part_results):
+        results = part_results.get_seeds(points)
+        shown = [_show(part_results, points, name, len(results)) for name in part_results.part.measures]
+        worst = next((result.attack for result in results.values()), None) or "-"
+        rows.append([*points, *shown, str(len(results))] + [worst] * is_searched)
+    lines = build_table(titles + ["worst attack tried"] * is_searched, rows)
+    if part_results.part.baseline:
+        named = ", ".join(part_results.part.baseline.values())
+        lines += ["", f"The baseline is {named}. A run that never reaches it counts with its last round plus 1."]
+    if part_results.part.target is not None:
+        lines += ["", f"The target is a test accuracy of {part_results.part.target:g} %."]
+    stopped = [
+        f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}"
+        for points in _list_points(part_results)
+        for seed, result in part_results.get_seeds(points).items()
+        if result.record["status"] != "finished"
+    ]
+    if stopped and not part_results.part.fixed_time:
+        more = [f"- and {len(stopped) - _MAX_FAILURES} more"] if len(stopped) > _MAX_FAILURES else []
+        lines += ["", "Chains that did not reach their last round:", "", *stopped[:_MAX_FAILURES], *more]
+    return lines
+
+
+def _show(part_results: PartResults, points: Points, measure: str, seeds: int) -> str:
+    estimate = part_results.estimate(points, measure)
+    having = len(part_results.get_values(points, measure))
+    if estimate is None:
+        return "-"
+    return f"{estimate}" + (f" ({having} of {seeds})" if having < seeds else "")
+
+
+def _build_failures(failures: Sequence[Failure]) -> list[str]:
+    if not failures:
+        return []
+    rows = [(failure.name, " ".join(failure.reason.split())) for failure in failures[:_MAX_FAILURES]]
+    more = f"{len(failures) - _MAX_FAILURES} more are in failures.jsonl." if len(failures) > _MAX_FAILURES else ""
+    return ["## Trials that failed", "", *build_table(("trial", "why"), rows), "", more, ""]
+
+
+def _build_conditions(name: str, summary: ExperimentSummary) -> list[str]:
+    return [
+        f"- experiment `{name}`; repeat it with: `{summary.command}`",
+        f"- {summary.trials - summary.missing} of {summary.trials} trials, {summary.seeds}; each trial is one "
+        "simulation in a process of its own with one thread",
+        f"- {INTERVALS} Each seed gives one value, and differences are taken seed by seed. `(3 of 5)` says how many "
+        "seeds have a value, if not all do. All seeds share one test set.",
+        f"- {summary.seconds / 60:.1f} minutes of one core for all trials together",
+        *(f"- machine: {machine}" for machine in summary.machines),
+        "- `trials.csv` has one line per trial, with the head of its chain. It depends only on scenario, seed, version "
+        "and processor family. The command's output directory also contains each trial's record with its scenario, "
+        "which `flobc simulate` accepts (`trials/`), and the means (`report.csv`, `report.json`).",
+    ]

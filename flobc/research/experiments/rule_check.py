@@ -1,0 +1,210 @@
+"""Try whether validators on different machines would get the same results from a user's rule.
+
+**Theory of operation.** The rule gets fixed inputs in several new processes. Each process differs from the first in one
+way in which machines differ, and prints a digest of its results. The inputs are built from integers, so they have the
+same bits everywhere, and so does the digest of a good rule. A check can find a fault, but cannot prove that there is
+none: one machine can imitate only older processors of its own family.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import random
+import subprocess
+import sys
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+
+from flobc.errors import UsageError
+from flobc.learning.user_code.plugins import pin_rule
+from flobc.node.aggregation import aggregate_by_plugin
+from flobc.numerics.numba_support import Float32s, Float64s
+from flobc.protocol.encoding import encode
+from flobc.protocol.params import RULES
+from flobc.protocol.sync_schemes import SCHEMES, RoundView, SyncParams, get_target
+from flobc.protocol.trust import POLICIES, Scored, TrustParams, TrustState
+from flobc.protocol.trust_policies import admit_genesis, credit
+
+_SHAPES = ((4, 1_001), (11, 4_099), (40, 150_001))
+"""Updates and coordinates. Libraries use threads for the last. No size fills whole SIMD registers."""
+_ROUNDS = 20
+_ROUNDING = 1e-4
+"""A difference below this share of the largest number is rounding. A sum of 40 float32 numbers errs by about 1e-6."""
+_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS")
+_ADVICE = {
+    "repeated": "it keeps state between calls, or draws random numbers",
+    "new process": "it uses the clock, random numbers, hash() or the order of a set",
+    "more threads": "a library divides a sum among threads; avoid @, dot, norm and torch's reductions",
+    "older processor": "a library chooses its instructions by the processor; avoid @, dot, norm, exp and log",
+    "order of updates": "validators agree on the order, but a trainer can choose its place in it",
+}
+
+
+@dataclass(frozen=True)
+class RuleCheck:
+    """What ``check_rule`` found.
+
+    Attributes:
+        name: The rule's name as a chain holds it, with the digest of its code.
+        fingerprint: A digest of the rule's results. It must be the same on the machines of all validators.
+        tried: The conditions under which the rule was tried.
+        problems: The likely cause, for each condition that changed a result.
+    """
+
+    name: str
+    fingerprint: str
+    tried: tuple[str, ...]
+    problems: Mapping[str, str]
+
+
+def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
+    """Try whether a rule of your own gives the same bits under the conditions in which validators differ.
+
+    This takes some seconds. It can find a fault, but cannot prove that there is none (`flobc docs plugins`).
+
+    Args:
+        rule: ``module:object`` or ``file.py:object``, with its arguments, as for ``run``.
+        kind: The parameter that the rule is for: ``aggregator``, ``trust`` or ``sync``.
+
+    Returns:
+        The problems, and a fingerprint to compare with other machines.
+
+    **Raises** UsageError if there is no such rule, or it fails.
+
+    Examples:
+        >>> from pathlib import Path
+        >>> from flobc import check_rule
+        >>> _ = Path("first.py").write_text("def rule(updates, weights): return updates[0]")
+        >>> list(check_rule("first.py:rule").problems)
+        ['order of updates']
+    """
+    if kind not in _KINDS:
+        raise UsageError(f"There is no kind of rule {kind!r}; use one of {', '.join(_KINDS)}.")
+    if rule.partition(":")[0] in _KINDS[kind].shipped:
+        raise UsageError(f"The rule {rule} is shipped, and exact on every machine; give your own as module:object.")
+    name = pin_rule(rule)
+    first = _try_in_process(kind, name, {})
+    is_same = {"repeated": first["again"] == first["digest"]}
+    for condition, variables in _list_conditions().items():
+        # If even equal processes differ, the other conditions would only repeat that.
+        if is_same.get("new process", True):
+            is_same[condition] = _try_in_process(kind, name, variables)["digest"] == first["digest"]
+    if kind == "aggregator" and is_same["repeated"]:
+        is_same["order of updates"] = _ignores_order(name)
+    problems = {condition: _ADVICE[condition] for condition, holds in is_same.items() if not holds}
+    return RuleCheck(name, first["digest"], tuple(is_same), problems)
+
+
+def _list_conditions() -> dict[str, dict[str, str]]:
+    """Return the environment variables with which a process behaves as on another machine."""
+    extensions = np.show_config(mode="dicts")["SIMD Extensions"].get("found", ())
+    return {
+        "new process": {"PYTHONHASHSEED": "2"},
+        "more threads": dict.fromkeys(_THREADS, "4"),
+        "older processor": {
+            "NPY_DISABLE_CPU_FEATURES": " ".join(extensions),
+            "OPENBLAS_CORETYPE": "Nehalem",
+            "ATEN_CPU_CAPABILITY": "default",
+            "MKL_ENABLE_INSTRUCTIONS": "SSE4_2",
+        },
+    }
+
+
+def _try_in_process(kind: str, name: str, variables: Mapping[str, str]) -> dict[str, str]:
+    environment = {**os.environ, "PYTHONHASHSEED": "1", **dict.fromkeys(_THREADS, "1"), **variables}
+    command = [sys.executable, "-P", "-m", __name__, kind, name]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    if done.returncode:
+        lines = done.stderr.splitlines() or [f"The rule's process ended with the status {done.returncode}."]
+        raise UsageError(lines[-1])
+    digests: dict[str, str] = json.loads(done.stdout.splitlines()[-1])  # the rule may print too
+    return digests
+
+
+def _draw_updates(count: int, size: int) -> tuple[Float32s, Float64s]:
+    """Return updates (count, size) around a common direction, and their weights (count,)."""
+    stream = hashlib.shake_128(b"updates").digest(4 * (count + 1) * size)
+    numbers = np.frombuffer(stream, "<i4").reshape(count + 1, size).astype(np.float32) * np.float32(2.0**-36)
+    weights = np.arange(count, 2 * count)
+    return numbers[1:] + numbers[0], weights / weights.sum()
+
+
+def _ignores_order(name: str) -> bool:
+    for shape in _SHAPES:
+        updates, weights = _draw_updates(*shape)
+        backward = aggregate_by_plugin(name, updates[::-1].copy(), weights[::-1].copy())
+        forward = aggregate_by_plugin(name, updates, weights)
+        if forward is None or backward is None:
+            continue
+        if np.abs(forward - backward).max() > _ROUNDING * np.abs(forward).max():
+            return False
+    return True
+
+
+def _try_aggregator(name: str) -> list[bytes]:
+    results = [aggregate_by_plugin(name, *_draw_updates(*shape)) for shape in _SHAPES]
+    if all(result is None for result in results):
+        raise UsageError(f"The rule returned None even for {_SHAPES[-1][0]} updates, so nothing could be checked.")
+    return [b"" if result is None else result.astype("<f4").tobytes() for result in results]
+
+
+def _draw_rounds() -> Iterator[tuple[tuple[bytes, ...], list[int]]]:
+    """Yield the keys of some trainers, and a number below 200,000 for each. New keys show the order of sets."""
+    rng = random.Random(0)  # Python keeps the numbers of ``random()`` the same in all versions
+    for number in range(_ROUNDS):
+        keys = tuple(bytes([number // 5, index]) * 16 for index in range(12))
+        yield keys, [int(rng.random() * 200_000) for _ in keys]
+
+
+def _try_policy(name: str) -> list[bytes]:
+    params = TrustParams(policy=name)
+    state = TrustState()
+    states = []
+    for height, (keys, numbers) in enumerate(_draw_rounds(), 1):
+        scores = {key: number - 50_000 for key, number in zip(keys, numbers, strict=True) if number % 8}
+        results = [
+            Scored(key, height - 1, score, 1 << 16, score < -45_000, score >= 0, score >= 0, 10 * score)
+            for key, score in scores.items()
+        ]
+        state = credit(params, state if keys[0] in state.entries else admit_genesis(params, keys), results, height)
+        states.append(encode(state))
+    return states
+
+
+def _try_scheme(name: str) -> list[bytes]:
+    views = (
+        RoundView(keys, keys[:count], count, arrivals_ms=tuple(numbers[count:]))
+        for keys, numbers in _draw_rounds()
+        for count in range(len(keys) + 1)
+    )
+    return [f"{get_target(SyncParams(scheme=name), view)},".encode() for view in views]
+
+
+class _Kind(NamedTuple):
+    shipped: Collection[str]
+    compute: Callable[[str], list[bytes]]
+
+
+_KINDS = {
+    "aggregator": _Kind(RULES, _try_aggregator),
+    "trust": _Kind(POLICIES, _try_policy),
+    "sync": _Kind(SCHEMES, _try_scheme),
+}
+
+
+def _print_digests(kind: str, name: str) -> None:
+    pin_rule(name)
+    digests = {key: hashlib.sha256(b"".join(_KINDS[kind].compute(name))).hexdigest() for key in ("digest", "again")}
+    print(f"\n{json.dumps(digests)}")
+
+
+if __name__ == "__main__":
+    try:
+        _print_digests(*sys.argv[1:])
+    except UsageError as error:
+        sys.exit(str(error))

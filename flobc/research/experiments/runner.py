@@ -1,0 +1,185 @@
+"""Run an experiment: compute the trials that have no result yet, store them, and write the report."""
+
+from __future__ import annotations
+
+import dataclasses
+import fnmatch
+import shlex
+from collections.abc import Sequence
+from concurrent.futures import Executor
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from flobc.chain.run_directory import lock_directory
+from flobc.config.directories import get_data_directory
+from flobc.errors import DataError, UsageError
+from flobc.research.experiments.callbacks import TrialObserver
+from flobc.research.experiments.definition import ExperimentFile
+from flobc.research.experiments.measures import TrialResult
+from flobc.research.experiments.report import ExperimentSummary, write_report
+from flobc.research.experiments.statistics import Points, check_claim, choose_worst, group_by_part
+from flobc.research.experiments.trial_execution import FailedTrial, run_locally, run_on_executor
+from flobc.research.experiments.trials import (
+    SOURCE,
+    Overrides,
+    Trial,
+    TrialStore,
+    count_seeds,
+    has_trial,
+    list_trials,
+)
+from flobc.text.did_you_mean import suggest
+
+
+@dataclass(frozen=True)
+class RunOptions:
+    """The options with which an experiment is run.
+
+    ``only``: a part of the names of the trials to run, or a pattern. ``workers``: how many trials run at a time, if
+    there is no executor. ``command``: the command line that the report names; by default, one for the copy of the
+    experiment beside the report.
+    """
+
+    overrides: Overrides = field(default_factory=Overrides)
+    only: str | None = None
+    workers: int = 1
+    command: str = ""
+
+
+def run_experiment(
+    experiment_file: ExperimentFile,
+    directory: Path,
+    options: RunOptions | None = None,
+    *,
+    executor: Executor | None = None,
+    observer: TrialObserver | None = None,
+) -> ExperimentSummary:
+    """Run all trials that have no result in ``directory`` yet, then write a report about all trials.
+
+    Without ``executor``, the trials run on this machine. With one, each trial is a picklable call that returns its
+    result, so only the caller needs ``directory``. The caller also shuts the executor down. If ``options`` name no data
+    directory, each machine uses its own default.
+
+    A trial that fails is listed in the summary, and the others continue. An interrupt loses only the trials in
+    progress. The same call continues with the missing trials.
+
+    **Raises** UsageError if a simulation is invalid, ``directory`` contains other files, or a worker has another
+    version of FLoBC. Without an executor, **raises** DataError if a data set is missing.
+    """
+    options = options or RunOptions()
+    observer = observer or TrialObserver()
+    data_directory = options.overrides.data_directory
+    if executor is None:
+        data_directory = data_directory or get_data_directory()
+    overrides = dataclasses.replace(options.overrides, data_directory=data_directory)
+    trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
+    chosen = deduplicate(choose_trials(trials, options.only))
+    if executor is None:  # the data of an executor's workers need not be on this machine
+        require_data_sets([trial for trial in chosen if not has_trial(directory, trial)])
+    store = TrialStore(directory, experiment_file.text)
+    with lock_directory(directory):
+        missing = [trial for trial in chosen if store.load(trial) is None]
+        observer.on_start(len(chosen), len(missing))
+        if executor is None:
+            ending = run_locally(missing, options.workers, data_directory)
+        else:
+            ending = run_on_executor(missing, executor, data_directory)
+        with closing(ending):
+            for ended in ending:
+                if isinstance(ended, FailedTrial):
+                    store.save_failure(ended.trial, ended.reason, ended.host)
+                    observer.on_failure(ended.trial, ended.reason)
+                else:
+                    store.save(ended.trial, ended.record, ended.usage)
+                    observer.on_result(ended.trial, ended.usage)
+        store.write_failures()
+        return report(experiment_file, options, trials, store)
+
+
+def require_data_sets(trials: Sequence[Trial]) -> None:
+    """Check that all data sets exist, before anything is computed or written. **Raises** DataError."""
+    for folder in sorted({trial.data_set for trial in trials if trial.data_set is not None}):
+        if not folder.is_dir():
+            raise DataError(
+                f"The data set {folder.name} is not in {folder.parent}. Trials such as "
+                f"{next(trial.name for trial in trials if trial.data_set == folder)} need it; run: flobc data fetch "
+                f"{folder.name} --data-dir {folder.parent} (or select other trials with --only)."
+            )
+
+
+def report(
+    experiment_file: ExperimentFile, options: RunOptions, trials: Sequence[Trial], store: TrialStore
+) -> ExperimentSummary:
+    """Write the report about every trial that has a result."""
+    by_attack: dict[tuple[str, Points], dict[str | None, dict[int, TrialResult]]] = {}
+    seconds: dict[str, float] = {}
+    for trial in trials:
+        result = store.load(trial)
+        points = tuple(point for _, point in trial.points)
+        by_seed = by_attack.setdefault((trial.part, points), {}).setdefault(trial.attack, {})
+        if result is not None:
+            by_seed[trial.seed] = dataclasses.replace(result, position=trial.position)
+            seconds[trial.digest] = result.seconds or 0.0
+    results = {
+        (part, points, seed): result
+        for (part, points), attacks in by_attack.items()
+        for seed, result in choose_worst(attacks).items()
+    }
+    all_results = group_by_part(experiment_file.experiment, results)
+    parts = {part.part.name: part for part in all_results}
+    summary = ExperimentSummary(
+        verdicts=[check_claim(claim, parts[claim.part]) for claim in experiment_file.experiment.paper],
+        command=options.command or build_command(SOURCE, options.overrides, options.only),
+        seeds=describe_seeds(experiment_file, options.overrides),
+        machines=store.describe_machines(seconds),
+        trials=len(deduplicate(trials)),
+        missing=len(deduplicate(trials)) - len(seconds),
+        failures=[failure for _, failure in sorted(store.failures.items())],
+        seconds=sum(seconds.values()),
+    )
+    write_report(store.directory, experiment_file.name, experiment_file.experiment, all_results, summary)
+    return summary
+
+
+def deduplicate(trials: Sequence[Trial]) -> list[Trial]:
+    """Return the trials without duplicates.
+
+    Two trials with the same digest are duplicates, even if their names differ.
+    """
+    return list({trial.digest: trial for trial in reversed(trials)}.values())[::-1]
+
+
+def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
+    """Return the trials whose name contains or matches the pattern ``only``.
+
+    **Raises** UsageError if there are none.
+    """
+    if only is None:
+        return list(trials)
+    pattern = only if any(sign in only for sign in "*?[") else f"*{only}*"
+    chosen = [trial for trial in trials if fnmatch.fnmatchcase(trial.name, pattern)]
+    if not chosen:
+        names = [trial.name for trial in trials]
+        raise UsageError(f"No trial matches --only {only}{suggest(only, names)} --list shows all {len(names)}.")
+    return chosen
+
+
+def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str:
+    """Return a description of the seeds."""
+    first = experiment_file.experiment.first_seed
+    counts = {
+        part.name: count_seeds(experiment_file.experiment, part, overrides) for part in experiment_file.experiment.parts
+    }
+    if len(set(counts.values())) == 1:
+        return f"seeds {first} to {first + next(iter(counts.values())) - 1}"
+    return f"seeds from {first} on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
+
+
+def build_command(name: str, overrides: Overrides, only: str | None) -> str:
+    """Return the command line that repeats this experiment, without ``--out``."""
+    words = ["flobc", "experiment", Path(name).name]
+    for option_name, value in (("--seeds", overrides.seeds), ("--rounds", overrides.rounds), ("--only", only)):
+        if value is not None:
+            words += [option_name, str(value)]
+    return shlex.join([*words, *(["--quick"] if overrides.quick else [])])

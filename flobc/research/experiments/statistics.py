@@ -1,0 +1,238 @@
+"""Compute means with confidence intervals, curves and verdicts from the results of trials."""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean
+from flobc.research.experiments.definition import Claim, Experiment, Part
+from flobc.research.experiments.measures import BASELINE_MEASURE, MEASURES, TrialResult
+from flobc.text.formatting import show_count
+
+Points = tuple[str, ...]
+"""One point of each axis, in the order of the axes."""
+_STEPS = 200
+"""Number of points of a curve over time."""
+
+
+@dataclass(frozen=True)
+class PartResults:
+    """A part of an experiment with the results of its trials, by points and seed."""
+
+    part: Part
+    results: Mapping[tuple[Points, int], TrialResult]
+
+    def get_seeds(self, points: Points) -> dict[int, TrialResult]:
+        """Return the results of the trial at ``points``, by seed."""
+        return {
+            seed: result for (result_points, seed), result in sorted(self.results.items()) if result_points == points
+        }
+
+    def get_values(self, points: Points, measure: str) -> dict[int, float]:
+        """Return a measure's value at ``points`` by seed. Seeds whose trial lacks the measure are left out."""
+        results = self.get_seeds(points)
+        targets: Mapping[int, float | None] = dict.fromkeys(results, self.part.target)
+        if measure == BASELINE_MEASURE:
+            own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
+            targets = self.get_values(self.select_points(own | self.part.baseline), "final_accuracy")
+        values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
+        return {seed: value for seed, value in values.items() if value is not None}
+
+    def estimate(self, points: Points, measure: str) -> Estimate | None:
+        """Return the mean of a measure over all seeds at ``points``, or None if no trial has this measure."""
+        values = list(self.get_values(points, measure).values())
+        return estimate_mean(values, MEASURES[measure].possible) if values else None
+
+    def select_points(self, chosen: Mapping[str, str]) -> Points:
+        """Return one point for every axis: the selected point, or the axis's first point if none is selected."""
+        return tuple(chosen.get(axis.name, axis.points[0].name) for axis in self.part.axes)
+
+
+def choose_worst(attacks: Mapping[str | None, Mapping[int, TrialResult]]) -> dict[int, TrialResult]:
+    """Return the results, by seed, of the attack that does the most harm. ``attacks`` has the results of each attack.
+
+    A backdoor's harm is its success rate, and that of other attacks the loss of settled accuracy. The mean over the
+    seeds decides, because the worst result of each single seed would also collect chance. Only seeds that have a result
+    for every attack count, so an unfinished search never looks like a defence.
+    """
+    seeds = sorted(set.intersection(*(set(by_seed) for by_seed in attacks.values())))
+    worst = max(attacks, key=lambda attack: sum(_measure_harm(attacks[attack][seed]) for seed in seeds))
+    return {seed: replace(attacks[worst][seed], attack=worst) for seed in seeds}
+
+
+def _measure_harm(result: TrialResult) -> float:
+    success = MEASURES["backdoor_success"].compute(result, None)
+    return -(MEASURES["settled_accuracy"].compute(result, None) or 0.0) if success is None else success
+
+
+def group_by_part(experiment: Experiment, results: Mapping[tuple[str, Points, int], TrialResult]) -> list[PartResults]:
+    """Return each part of an experiment with the results of its trials."""
+    return [
+        PartResults(
+            part, {(points, seed): result for (name, points, seed), result in results.items() if name == part.name}
+        )
+        for part in experiment.parts
+    ]
+
+
+@dataclass(frozen=True)
+class Curve:
+    """A line of a chart. At each position in ``xs`` (a round, a time or a size) it has a mean over all seeds."""
+
+    xs: tuple[float, ...]
+    estimates: tuple[Estimate, ...]
+
+
+def build_round_curve(results: Sequence[TrialResult]) -> Curve:
+    """Return the test accuracy in percent by round. Rounds that some seeds did not reach are left out."""
+    tests = [{height: accuracy for height, _, accuracy in result.list_tests()} for result in results]
+    heights = sorted(set.intersection(*(set(curve) for curve in tests))) if tests else []
+    return Curve(
+        tuple(map(float, heights)),
+        tuple(estimate_mean([curve[height] for curve in tests], PERCENT) for height in heights),
+    )
+
+
+def build_bytes_curve(results: Sequence[TrialResult]) -> Curve:
+    """Return the test accuracy in percent by the megabytes that one trainer has sent and received."""
+    curve = build_round_curve([result for result in results if "trainer_bytes" in result.record])
+    return replace(curve, xs=tuple(height * results[0].record["trainer_bytes"] / 1e6 for height in curve.xs))
+
+
+def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> Curve:
+    """Return the mean test accuracy in percent by virtual seconds.
+
+    The mean at a time covers the newest model of each seed.
+    """
+    tests = [[(at_ms / 1000, accuracy) for _, at_ms, accuracy in result.list_tests()] for result in results]
+    if not tests or not all(tests):
+        return Curve((), ())
+    start = max(curve[0][0] for curve in tests)
+    stop = min(curve[-1][0] for curve in tests)
+    stop = min(stop, until_s) if until_s is not None else stop
+    if stop < start:
+        return Curve((), ())
+    xs = [start + (stop - start) * step / _STEPS for step in range(_STEPS + 1)] if stop > start else [start]
+    times = [[at_s for at_s, _ in curve] for curve in tests]
+    estimates = tuple(
+        estimate_mean(
+            [curve[bisect.bisect_right(at, x) - 1][1] for curve, at in zip(tests, times, strict=True)],
+            PERCENT,
+        )
+        for x in xs
+    )
+    return Curve(tuple(xs), estimates)
+
+
+def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
+    """Return a curve for each trainer: its share of all trust in percent, round by round."""
+    tables = [result.record["trust"] for result in results]
+    if not tables or not all(tables):
+        return []
+    trainers = min(len(table) for table in tables)
+    curves = []
+    for trainer in range(trainers):
+        rounds = min(len(table[trainer]) for table in tables)
+        values = [[100 * table[trainer][index] for table in tables] for index in range(rounds)]
+        curves.append(
+            Curve(tuple(float(n + 1) for n in range(rounds)), tuple(estimate_mean(each, PERCENT) for each in values))
+        )
+    return curves
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """A claim and the result of its check; ``met`` is None if too few trials were measured to decide."""
+
+    claim: Claim
+    met: bool | None
+    explanation: str
+
+
+def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
+    """Check a claim against the results."""
+    estimates = {name: _estimate(claim, part_results, name) for name in _list_claimed_points(claim, part_results)}
+    known = {name: estimate for name, estimate in estimates.items() if estimate is not None}
+    wanted = claim.highest if claim.highest is not None else claim.lowest
+    if not known or (wanted is not None and wanted not in known):
+        return Verdict(claim, None, "not measured yet")
+    missing = len(estimates) - len(known)
+    if wanted is not None:
+        return _check_best(claim, part_results, wanted, known, missing)
+    return _check_bound(claim, known, missing)
+
+
+def _check_bound(claim: Claim, known: dict[str, Estimate], missing: int) -> Verdict:
+    is_upper = claim.at_most is not None
+    bound = claim.at_most if claim.at_most is not None else claim.at_least or 0.0
+    name, worst = (max if is_upper else min)(known.items(), key=lambda item: item[1].mean)
+    met = worst.mean <= bound if is_upper else worst.mean >= bound
+    unit = _get_unit(claim)
+    explanation = f"{worst}{unit}{f' at {name}, the worst of {len(known)}' if name else ''}; "
+    explanation += f"wanted at {'most' if is_upper else 'least'} {bound:g}{unit}"
+    broken = [
+        f"{points} ({estimate})"
+        for points, estimate in known.items()
+        if points and not (estimate.mean <= bound if is_upper else estimate.mean >= bound)
+    ]
+    if len(broken) > 1:
+        explanation += f"; missed at {', '.join(broken)}"
+    edge = worst.high if is_upper else worst.low
+    if met and edge is not None:
+        whole = edge <= bound if is_upper else edge >= bound
+        explanation += ", by the whole interval" if whole else ", by the mean, not by the whole interval"
+    if missing:
+        explanation += f"; {missing} of {missing + len(known)} points are not measured"
+        return Verdict(claim, None if met else False, explanation)
+    return Verdict(claim, met, explanation)
+
+
+def _check_best(
+    claim: Claim, part_results: PartResults, wanted: str, known: dict[str, Estimate], missing: int
+) -> Verdict:
+    best = (max if claim.highest is not None else min)(known, key=lambda name: known[name].mean)
+    unit = MEASURES[claim.measure].unit
+    explanation = f"{best} with {known[best]} {unit}"
+    if best != wanted:
+        compared = (part_results.select_points({**claim.of, str(claim.over): name}) for name in (best, wanted))
+        gap = _subtract(*(part_results.get_values(points, claim.measure) for points in compared))
+        is_clear = gap is not None and gap.low is not None and gap.high is not None and not gap.low <= 0 <= gap.high
+        explanation += (
+            f"; {wanted} has {known[wanted]} {unit}, {f'{gap} {unit} apart' if is_clear else 'no clear difference'}"
+        )
+    if missing:
+        explanation += f"; {show_count(missing, 'point')} not measured"
+    return Verdict(claim, best == wanted, explanation)
+
+
+def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:
+    if claim.over is None:
+        return [""]
+    left_out = (claim.less or {}).get(claim.over)
+    return [point.name for point in part_results.part.get_axis(claim.over).points if point.name != left_out]
+
+
+def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | None:
+    """Return the value that a claim checks at the point ``name`` of its axis ``over``.
+
+    It is the mean over all seeds.
+    """
+    over = {} if claim.over is None else {claim.over: name}
+    values = part_results.get_values(part_results.select_points({**claim.of, **over}), claim.measure)
+    if claim.less is None:
+        return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
+    return _subtract(values, part_results.get_values(part_results.select_points({**over, **claim.less}), claim.measure))
+
+
+def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:
+    gaps = [value - others[seed] for seed, value in values.items() if seed in others]
+    return estimate_mean(gaps) if gaps else None
+
+
+def _get_unit(claim: Claim) -> str:
+    unit = MEASURES[claim.measure].unit
+    if claim.less is not None and unit == "%":
+        return " points"
+    return f" {unit}" if unit else ""

@@ -1,0 +1,309 @@
+"""The trials of an experiment: each is one simulation with one seed, identified by a digest of all its inputs.
+
+::
+
+    DIR/experiment.yaml   the experiment      DIR/runs.jsonl       seconds, memory and machine of each trial's run
+    DIR/trials/            results             DIR/failures.jsonl   trials that failed, with the reason
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import hashlib
+import itertools
+import json
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
+from flobc.adapters.filesystem.text_files import load_json, load_json_lines
+from flobc.chain.run_directory import settings_to_json
+from flobc.config.yaml_loader import Node, SourceFile, build_data, build_node, merge, write_node
+from flobc.errors import UsageError
+from flobc.learning.data.download import SOURCES
+from flobc.learning.data.mnist_files import find_image_set
+from flobc.learning.tasks.task_code import compute_code_digest
+from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
+from flobc.research.attacks.registry import ATTACKS, compute_attack_digest
+from flobc.research.experiments.definition import Experiment, Part, Point
+from flobc.research.experiments.measures import Record, TrialResult
+from flobc.research.simulation.scenario_loader import SimulationSpec, check_simulation
+from flobc.text.formatting import show_count
+from flobc.version import __version__
+
+FORMAT = 4
+"""Increase this when the content of records changes, so that older records are not reused."""
+_QUICK_ROUNDS = 3
+_MACHINE = ("data_directory", "workers", "device")
+
+
+@dataclass(frozen=True)
+class Trial:
+    """One simulation of a part of an experiment.
+
+    ``points``: the name of each axis with the name of the trial's point on this axis. ``text`` is the whole scenario as
+    YAML. ``leakage`` and ``position`` are those of the points. Trials that differ only in the position are one trial,
+    because an attack is measured from all positions at once.
+    """
+
+    part: str
+    points: tuple[tuple[str, str], ...]
+    seed: int
+    text: str
+    centralised: str | None
+    leakage: str | None
+    position: str | None
+    digest: str
+    data_set: Path | None = None
+    """Directory of the public data set that the task reads; None if the task has its own data."""
+    attack: str | None = None
+    """The attack that this trial tries, if its point has ``worst_of``."""
+
+    @property
+    def name(self) -> str:
+        """The name that users see, such as ``sync/bsp/seed-1``."""
+        attack = () if self.attack is None else (self.attack,)
+        return "/".join((self.part, *(point for _, point in self.points), *attack, f"seed-{self.seed}"))
+
+
+@dataclass(frozen=True)
+class Overrides:
+    """Values that replace those of an experiment's file.
+
+    ``seeds``: number of seeds instead of the experiment's own. ``quick``: few rounds. ``rounds``: number of rounds
+    instead of each simulation's own.
+    """
+
+    seeds: int | None = None
+    quick: bool = False
+    data_directory: Path | None = None
+    rounds: int | None = None
+
+
+def list_trials(name: str, experiment: Experiment, overrides: Overrides) -> list[Trial]:
+    """Return every trial of every part.
+
+    **Raises** UsageError that names file, line and key of an invalid simulation.
+    """
+    return [trial for part in experiment.parts for trial in _iterate_trials(name, experiment, part, overrides)]
+
+
+def list_combinations(part: Part) -> list[tuple[Point, ...]]:
+    """Return the combinations of points to measure.
+
+    Each combination has one point of every axis, in the order of the axes.
+    """
+    points = [axis.points for axis in part.axes]
+    if part.vary == "grid":
+        return list(itertools.product(*points))
+    first = tuple(axis_points[0] for axis_points in points)
+    others = [
+        (*first[:index], point, *first[index + 1 :])
+        for index, axis_points in enumerate(points)
+        for point in axis_points[1:]
+    ]
+    return [first, *others]
+
+
+def count_seeds(experiment: Experiment, part: Part, overrides: Overrides) -> int:
+    """Return the number of seeds per point."""
+    return overrides.seeds or (1 if overrides.quick else part.seeds or experiment.seeds)
+
+
+def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None]]:
+    """Yield each combination of points with each attack of its ``worst_of``, or with None if it has none."""
+    for points in list_combinations(part):
+        attacks: list[str | None] = [attack for point in points for attack in point.worst_of]
+        for attack in attacks or [None]:
+            yield points, attack
+
+
+def _refuse_seed(name: str, scenario: Node) -> None:
+    """Raise UsageError if a trial's scenario has a seed, which the experiment's seeds would replace."""
+    source = SourceFile(name)
+    build_data(source, scenario)
+    source.require("run.seed" not in source.lines, "run.seed", "has no effect in an experiment; use first_seed.")
+
+
+def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Overrides) -> Iterator[Trial]:
+    names = [axis.name for axis in part.axes]
+    for points, attack in _iterate_attacks(part):
+        pieces = [experiment.simulation, part.simulation, *(point.simulation for point in points)]
+        if attack is not None:
+            pieces.append(build_node({"attacks": {"trainers": [attack]}}))
+        if overrides.quick:
+            pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
+        if overrides.rounds is not None:
+            pieces.append(build_node({"run": {"rounds": overrides.rounds}}))
+        merged = functools.reduce(merge, filter(None, pieces), build_node({}))
+        _refuse_seed(name, merged)
+        for seed in range(experiment.first_seed, experiment.first_seed + count_seeds(experiment, part, overrides)):
+            node = merge(merged, build_node({"run": {"seed": seed}}))
+            centralised, leakage, position = (
+                next((value for point in points if (value := getattr(point, name)) is not None), None)
+                for name in ("centralised", "leakage", "position")
+            )
+            named = tuple(zip(names, (point.name for point in points), strict=True))
+            simulation = check_simulation(SourceFile(name), node, data_directory=overrides.data_directory)
+            if centralised and simulation.settings.params.privacy.noise:
+                raise UsageError(
+                    f"{name}: the point {'/'.join(point.name for point in points)} is centralised, so it would train "
+                    "without differential privacy; give dp_epsilon only to the other points, or use trainers: 1."
+                )
+            digest = compute_digest(simulation, centralised, leakage)
+            kinds = centralised, leakage, position
+            yield Trial(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(simulation), attack)
+
+
+def find_data_set(simulation: SimulationSpec) -> Path | None:
+    """Return the directory of the task's public data set, which may not exist yet; None if the task needs no files."""
+    name = simulation.settings.task.partition(":")[0]
+    directory = simulation.settings.data_directory
+    if name not in SOURCES or directory is None:
+        return None
+    return find_image_set(name, directory) or directory / name
+
+
+def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage: str | None = None) -> str:
+    """Return a digest of everything that a trial's result depends on, except the machine."""
+    settings = settings_to_json(simulation.settings)
+    for name in (*_MACHINE, "preset"):
+        del settings[name]
+    scenario = simulation.scenario
+    parts = (scenario.network, scenario.speeds, scenario.churn, scenario.partitions, scenario.clocks, scenario.attacks)
+    # The params already contain the digests of rules.
+    code = [
+        compute_code_digest(simulation.settings.task),
+        *(compute_attack_digest(text, ATTACKS) for text in scenario.attacks.trainers),
+        *(compute_attack_digest(text, VALIDATOR_ATTACKS) for text in scenario.attacks.validators),
+    ]
+    data = {
+        "format": FORMAT,
+        "version": __version__,
+        "settings": settings,
+        "params": dataclasses.asdict(simulation.settings.params),
+        "run": [scenario.run.invited, scenario.run.time_limit],
+        "simulation": [repr(part) for part in parts],
+        "centralised": centralised,
+        **({} if leakage is None else {"leakage": leakage}),  # results of trials without it stay valid
+        **({"code": [digest.hex() for digest in code]} if any(code) else {}),
+    }
+    return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:32]
+
+
+SOURCE = "experiment.yaml"
+TRIALS = "trials"
+RUNS = "runs.jsonl"
+FAILURES = "failures.jsonl"
+
+
+@dataclass(frozen=True)
+class ResourceUsage:
+    """Resources that one trial used on its machine. They are not part of the results, which must be reproducible."""
+
+    trial: str
+    seconds: float
+    memory_bytes: int
+    machine: str
+    """Processor, system and versions."""
+    host: str
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A trial that ended without a result."""
+
+    trial: str
+    name: str
+    reason: str
+    host: str | None
+
+
+def has_trial(directory: Path, trial: Trial) -> bool:
+    """Return whether an experiment's directory contains the result of a trial.
+
+    Return False if there is no directory.
+    """
+    return (directory / TRIALS / f"{trial.digest}.json").is_file()
+
+
+class TrialStore:
+    """The files of one experiment. **Raises** UsageError if the directory contains other files."""
+
+    def __init__(self, directory: Path, text: str) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        if not (directory / SOURCE).is_file() and any(directory.iterdir()):
+            raise UsageError(f"{directory} is not empty and holds no experiment; choose another --out.")
+        self.directory = directory
+        write_atomically(directory / SOURCE, [text.encode()])
+        (directory / TRIALS).mkdir(exist_ok=True)
+        remove_unfinished(directory / TRIALS)
+        self._runs = {run.trial: run for run in load_json_lines(directory / RUNS, lambda data: ResourceUsage(**data))}
+        self.failures: dict[str, Failure] = {}
+
+    def describe_machines(self, digests: Iterable[str]) -> list[str]:
+        """Describe each kind of machine that computed one of these trials. If there were several, say how many each."""
+        hosts: dict[str, list[str]] = {}
+        for digest in digests:
+            usage = self._runs.get(digest)
+            if usage is not None:
+                hosts.setdefault(usage.machine, []).append(usage.host)
+        if len({(machine, host) for machine, names in hosts.items() for host in names}) == 1:
+            return list(hosts)
+        return [
+            f"{machine} ({show_count(len(names), 'trial')} on {show_count(len(set(names)), 'host')})"
+            for machine, names in sorted(hosts.items())
+        ]
+
+    def load(self, trial: Trial) -> TrialResult | None:
+        """Return a trial's result, or None if the trial was not run. **Raises** DataError if its file is damaged."""
+
+        def read(record: Record) -> TrialResult:
+            if record["trial"] != trial.digest:
+                raise ValueError(f"it belongs to the trial {record['trial']}")
+            run = self._runs.get(trial.digest)
+            return TrialResult(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
+
+        return load_json(self._get_path(trial.digest), read, "delete it and repeat the command")
+
+    def save(self, trial: Trial, record: Record, usage: ResourceUsage) -> None:
+        """Store a trial's result.
+
+        The trial's own file is written last, so if this file exists, the result is complete.
+        """
+        self._runs[usage.trial] = usage
+        write_lines(self.directory / RUNS, [asdict(each) for _, each in sorted(self._runs.items())])
+        if self.failures.pop(trial.digest, None) is not None:
+            self.write_failures()
+        write_atomically(self._get_path(trial.digest), [encode_record(trial, record)])
+
+    def save_failure(self, trial: Trial, reason: str, host: str | None) -> None:
+        """Store why a trial failed. The next run of the experiment tries the trial again."""
+        self.failures[trial.digest] = Failure(trial.digest, trial.name, reason, host)
+        self.write_failures()
+
+    def write_failures(self) -> None:
+        """Write the failures of this run to ``failures.jsonl``, in place of those of earlier runs."""
+        path = self.directory / FAILURES
+        if self.failures:
+            write_lines(path, [asdict(failure) for _, failure in sorted(self.failures.items())])
+        else:
+            path.unlink(missing_ok=True)
+
+    def _get_path(self, digest: str) -> Path:
+        return self.directory / TRIALS / f"{digest}.json"
+
+
+def encode_record(trial: Trial, record: Record) -> bytes:
+    """Return the content of a trial's file: its result, and the scenario with which anyone can repeat the trial."""
+    data = {"trial": trial.digest, "centralised": trial.centralised, "scenario": trial.text, **record}
+    lines = ",\n".join(f'"{name}": {json.dumps(data[name], separators=(",", ":"))}' for name in data)
+    return f"{{\n{lines}\n}}\n".encode()
+
+
+def write_lines(path: Path, rows: list[dict[str, Any]]) -> None:
+    """Write one JSON object per line."""
+    write_atomically(path, ["".join(json.dumps(row, sort_keys=True) + "\n" for row in rows).encode()])

@@ -1,0 +1,1 @@
+"""Runs all nodes of a chain in one process. It knows nodes and attacks, but no experiment."""

@@ -1,0 +1,479 @@
+"""All nodes of a chain in one process and on one clock: the core of ``flobc run`` and of simulations.
+
+Theory of operation: a round passes through this module in the order of its methods. Trainers get a certified model
+(``_spread_head``). Each trains on its own shard and publishes a signed payload (``_publish``), which reaches the
+validators (``_arrive``). They score it, vote, aggregate and seal on a shared log (``_step_validators``). The last seal
+commits a block (``_on_commit``): it is stored and counted, its model is tested, and the next round begins.
+
+Log, blocks, payloads, models and seals are in the stores, so a stopped run can resume.
+
+The network is perfect here: every validator sees the end of the log at once. ``faulty_engine.py`` adds
+a network between the nodes, and lets them crash, lag and lie.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from weakref import WeakValueDictionary
+
+from flobc.chain.round_observers import Observer, TestReport
+from flobc.chain.run_directory import Stores
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.errors import DataError, FlobcError, UsageError
+from flobc.host.process_memory import limit_kept_memory
+from flobc.learning.frameworks.thread_limits import limited_threads, prepare_worker
+from flobc.learning.privacy.accountant import count_affordable
+from flobc.learning.task_api.calls import measure
+from flobc.learning.task_api.task import Task
+from flobc.node.aggregation import is_genuine
+from flobc.node.chain_followers import Environment, SharedLog
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.mapped_vectors import move_to_file, release
+from flobc.node.payload_encryption import PayloadReader
+from flobc.node.retention import Retention
+from flobc.node.schedulers import VirtualScheduler, WallScheduler
+from flobc.node.trainer import TrainerContext, TrainerSpec
+from flobc.node.validator import ValidatorNode
+from flobc.node.validator_jobs import LocalScorer
+from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.numerics.thread_pool import available_cores, inline
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.stores import LazyChunks, Payload
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import PreparedChain
+from flobc.protocol.best_model import BestModel, choose_best, get_monitored
+from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
+from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
+from flobc.protocol.sync_schemes import is_base_allowed
+from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
+from flobc.research.attacks.registry import build_attacks
+from flobc.research.simulation.attacker_knowledge import HonestUpdateOracle
+from flobc.research.simulation.memory_budget import HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
+from flobc.research.simulation.result_tables import ResultCollector, explain_stop
+from flobc.research.simulation.scenario import Scenario
+from flobc.research.simulation.steering import build_approval, build_training_plan, describe_steering, get_training
+from flobc.research.simulation.stragglers import Speeds
+from flobc.research.simulation.trainer_states import TrainerStates
+from flobc.research.simulation.trainers import FIRST_ENTROPY, Trainers, TrainingPool
+
+logger = logging.getLogger(__name__)
+
+_KEPT_IF_LARGE_BYTES = 1 << 26
+NETWORK_MS = 5
+"""Virtual time from publishing a payload until all validators have it."""
+TEST_MS = 1
+"""Virtual time of a test, which does not affect the chain."""
+_COMPUTED = ("train", "evaluate", "score", "assess", "test")
+"""The jobs that call the task, which can be in other processes."""
+
+
+@dataclass(frozen=True)
+class EngineDeps:
+    """The parts of which a simulation is built: members, data, stores and an observer.
+
+    ``workers``: number of worker threads, 0 for one per core. ``computing``: a task that trains and scores instead of
+    the federation's task, for example in other processes. ``tests_from``: the models before this height are not tested,
+    except the first and the last.
+    """
+
+    prepared: PreparedChain
+    shards: Shards
+    stores: Stores
+    observer: Observer
+    workers: int = 0
+    computing: Task | None = None
+    tests_from: int = 0
+
+
+class SimulationEngine:
+    """All nodes of one chain. The methods must be called on the clock's loop."""
+
+    lags = False
+    """Whether validators see new log records with a delay."""
+
+    def __init__(self, settings: ResolvedSettings, deps: EngineDeps, scenario: Scenario | None = None) -> None:
+        scenario = scenario or Scenario()
+        prepared = deps.prepared
+        stores = deps.stores
+        genesis = prepared.genesis
+        self._settings = settings
+        self._monitored = get_monitored(genesis, settings.monitor)
+        self._deps = deps
+        self._scenario = scenario
+        self._holds_updates = has_room(genesis, settings.trainers)
+        # If worker processes compute, half of the threads only wait for them. The others can encode.
+        self._executor = executor = build_executor(deps.workers if deps.computing is None else 2 * deps.workers)
+        if not self._holds_updates:
+            limit_kept_memory(_KEPT_IF_LARGE_BYTES)
+        self._is_virtual = settings.clock == "virtual"
+        self._scores_ahead = scores_ahead(
+            genesis, is_virtual=self._is_virtual, in_processes=deps.computing is not None, lags=self.lags
+        )
+        waiting = () if deps.computing is None else _COMPUTED
+        self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
+        self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
+        self.attacks = {
+            index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
+            for index, attack in build_attacks(settings).items()
+        }
+        if stores.models.get(genesis.initial_model) is None:
+            stores.models.put(genesis.initial_model, prepared.initial_model)
+        release(prepared.initial_model)
+        self._engine = LearningEngine(
+            deps.computing or prepared.task,
+            genesis,
+            stores.models,
+            stores.payloads.get,
+            cache_bytes=HELD_BYTES if self._holds_updates else 0,
+            reader=PayloadReader(genesis, prepared.validators),
+            saves_memory=4 * genesis.model.size > LARGE_BYTES,
+        )
+        self._retention = Retention(
+            self._engine, None if stores.keeps_payloads else stores.payloads, genesis.initial_model
+        )
+        self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
+        self.log.on_commit.append(self._record_block)
+        self.collector = ResultCollector(settings, prepared, deps.observer, self.clock)
+        self._states = TrainerStates(prepared.task, stores.state_directory, settings.trainers)
+        self._trainers = self._build_trainers()
+        self._nodes: Sequence[ValidatorNode] = ()
+        self._scorers: list[LocalScorer] = []
+        self._own_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
+        self._signed: dict[tuple[bytes, int, int], bytes] = {}
+        self._open: dict[bytes, UpdateHeader] = {}
+        self._rounds = 0
+        self._parent = self.state.head.certified_header
+        self.best: BestModel | None = None
+
+    @property
+    def state(self) -> ChainState:
+        """The state at the end of the log."""
+        return self.log.state
+
+    def run(self, rounds: int) -> None:
+        """Continue until the chain has ``rounds`` blocks and the last model is tested.
+
+        The run ends earlier if an observer asks for it, or as ``patience`` in the settings says.
+
+        **Raises** FlobcError if no running node can close the next round.
+        """
+        self._rounds = rounds
+        self._start_nodes()
+        if self._has_stalled():  # before the run was resumed
+            self._rounds = self.state.height
+            if build_training_plan(self.state, self._deps.prepared.settings.training) is not None:
+                logger.warning(
+                    "The new training settings are not used, because --patience ended the run in round %d; to "
+                    "continue, give them with a higher --patience.",
+                    self.state.height,
+                )
+        self.log.on_commit.append(self._on_commit)
+        self.collector.on_start(self.state, rounds, self.log.size_bytes)
+        if self.state.height < self._rounds:
+            for sentence in describe_steering(self.state, self._deps.prepared.settings.training, rounds):
+                logger.warning("%s", sentence)
+            self._open_round(self.state)
+        self._test_model()
+        # The loop runs short jobs itself, so it must compute exactly like the workers.
+        with limited_threads(), inline():
+            if not self.clock.run_until(self._is_finished):
+                raise FlobcError(self._explain_stop())
+
+    def close(self) -> None:
+        """Stop the workers and drop their jobs."""
+        self._executor.shutdown(wait=True, cancel_futures=True)
+        self._states.close()
+
+    def _build_trainers(self) -> Trainers:
+        prepared = self._deps.prepared
+        shards = self._deps.shards
+        seed = self._settings.seed
+        stores = self._deps.stores
+        oracle = HonestUpdateOracle(
+            self._engine,
+            prepared,
+            shards.trainers.__getitem__,
+            lambda height: get_training(self.state, height),
+            stores.blocks,
+            seed,
+            self.attacks,
+            stores.noise_key,
+        )
+
+        def wrap(member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
+            attack = self.attacks.get(member.index)
+            return member if attack is None else build_attacker(member, learning, attack, oracle.know)
+
+        return Trainers(
+            learning=TrainerContext(
+                self._engine,
+                seed,
+                on_signed=self._keep_own,
+                ahead=(self._holds_updates and self.state.params.scoring.mode == "alone") or self._scores_ahead,
+                hold=(lambda vector: vector) if self._holds_updates else move_to_file,
+                max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
+                noise_key=stores.noise_key,
+                states=self._states.files,
+                is_seeded=stores.noise_key is None,
+                feedback=self._states.feedback,
+            ),
+            identities=prepared.trainers,
+            shards=shards.trainers,
+            wrap=wrap,
+            clock=self.clock,
+            speeds=self.speeds,
+            pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual, training=oracle),
+            publish=self._publish,
+            ask_to_join=self._ask_to_join,
+            announce=self._announce,
+            build_join=self._build_join,
+            open_residuals=stores.open_residuals,
+        )
+
+    def _build_join(self, index: int) -> Join | None:
+        """Return a trainer's request to join. It is None in this class, because all trainers are in the genesis."""
+        return None
+
+    def _ask_to_join(self, index: int, record: bytes) -> None:
+        """Deliver a request to join. This does nothing, because in this class no trainer asks to join."""
+
+    def _announce(self, index: int, record: Announcement) -> None:
+        """Tell the validators that a trainer leaves, returns or has a new masking key."""
+        for node in self._nodes:
+            self.clock.call_later(NETWORK_MS, functools.partial(node.on_announcement, record))
+
+    def _start_nodes(self) -> None:
+        """Start every validator, and continue the run that is in the stores.
+
+        Updates that were signed before a restart stay valid (ROUND-2).
+
+        Under ``bsp`` and the virtual clock, no work is in progress when a round opens. The open round is then repeated
+        from its beginning, so that a resumed run produces the same blocks as an uninterrupted one.
+        """
+        sync = self.state.params.sync
+        repeats = self._is_virtual and sync.scheme == "bsp" and not is_base_allowed(sync, 0, 1)
+        if repeats:
+            self.log.go_back()
+        else:
+            self.log.catch_up()
+        self._nodes = [self._build_validator(index) for index in range(self._settings.validators)]
+        newest = {}
+        for header in self._deps.stores.payloads.list_headers():
+            if header.base_height + repeats <= self.state.height:
+                newest[header.trainer] = header  # even if it came too late, because it costs privacy (PRIV-16)
+            if repeats:  # after a power failure, the log may lack records of updates whose payloads survived
+                self._signed[header.trainer, header.base_height, header.k] = compute_update_id(header)
+            elif is_base_allowed(sync, header.base_height, self.state.height):
+                self._arrive(header)
+        for header in newest.values():
+            self._trainers.remember(header)
+
+    def _build_validator(self, index: int) -> ValidatorNode:
+        prepared = self._deps.prepared
+        stores = self._deps.stores
+        scorer = LocalScorer(self._engine, self._deps.shards.validators[index])
+        self._scorers.append(scorer)
+        environment = Environment(self.log, self.clock, self.speeds.durations, FIRST_ENTROPY)
+        return ValidatorNode(environment, prepared.validators[index], scorer, stores.seals)
+
+    def _wake_trainers(self, state: ChainState) -> list[int]:
+        """Return the trainers that are drawn or may want to join. The others sleep, so that they need no memory."""
+        sample = state.core.samples.get(state.height)
+        if sample is None:
+            return list(range(self._settings.trainers))
+        resting = state.core.trainers.keys() - sample
+        keys = [identity.public_key for identity in self._deps.prepared.trainers]
+        for index, key in enumerate(keys):
+            if key in resting:
+                self._trainers.let_sleep(index)
+        return [index for index, key in enumerate(keys) if key not in resting]
+
+    def _open_round(self, state: ChainState) -> None:
+        """Let the trainers start from the newest model, after the evaluation that may change their configuration."""
+        with limited_threads():
+            self._states.store_feedback(state.height, lambda: self._engine.get_model(state.head.header.model))
+        self._spread_head(state)
+
+    def _spread_head(self, state: ChainState) -> None:
+        """Send the newest certified model to every trainer that may train from it."""
+        for index in self._wake_trainers(state):
+            self.clock.call_later(0, functools.partial(self._trainers.on_head, index, state))
+
+    def _publish(self, index: int, payload: Payload) -> None:
+        """Send a trainer's update to the validators.
+
+        A payload that its trainer did not sign, or that does not match the signed root, is ignored and never stored.
+        Otherwise anyone could send a false payload that takes the place of the real payload (ROUND-4).
+        """
+        header = payload.header
+        before = self._signed.get((header.trainer, header.base_height, header.k))
+        if before is not None and before != compute_update_id(header):
+            stored = self._load_genuine(before)
+            if stored is None:
+                return
+            payload = stored  # only the update that was signed first counts (ROUND-2)
+        update = compute_update_id(payload.header)
+
+        def receive() -> bool:
+            genuine = self._own_payloads.get(update) is payload or is_genuine(payload)
+            is_stored = isinstance(payload.chunks, LazyChunks)
+            if genuine and not is_stored and (update != before or self._load_genuine(update) is None):
+                self._deps.stores.payloads.put(update, payload)
+            return genuine
+
+        def arrive(genuine: bool) -> None:
+            if genuine:
+                self._arrive(payload.header)
+
+        self.clock.submit("receive", receive, self._send(index, payload.header), arrive)
+
+    def _send(self, index: int, header: UpdateHeader) -> int:
+        """Return how many milliseconds an update needs to reach the validators."""
+        return NETWORK_MS
+
+    def _load_genuine(self, update: bytes) -> Payload | None:
+        """Return a stored payload, or None if it is missing or damaged."""
+        try:
+            payload = self._deps.stores.payloads.get(update)
+        except DataError:
+            return None
+        return payload if payload is not None and is_genuine(payload) else None
+
+    def _keep_own(self, payload: Payload, made: EncodedUpdate) -> Payload:
+        """Evaluate or cache the candidate of an update, so that validators in this process need not decode it.
+
+        If the updates of a round are too large for this, store the update at once, and return the stored payload. Its
+        chunks need no memory.
+        """
+        header = payload.header
+        payloads = self._deps.stores.payloads
+        update = compute_update_id(header)
+        first = self._signed.get((header.trainer, header.base_height, header.k), update)
+        if not self._holds_updates and first == update:
+            payloads.put(update, payload)
+            payload = payloads.get(update) or payload
+        self._own_payloads[update] = payload
+        candidate = made.candidate
+        # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
+        if self._scores_ahead and candidate is not None and not exceeds_norm_bound(self.state, header):
+            for scorer in self._scorers:
+                scorer.evaluate_ahead(update, candidate)
+        if self._holds_updates:
+            self._engine.remember_own(update, made.chunks, None if self._scores_ahead else candidate)
+        return payload
+
+    def _arrive(self, header: UpdateHeader) -> None:
+        """Deliver an update to the validators."""
+        self._open[compute_update_id(header)] = header
+        self._retention.on_update(header)
+        self._deliver(header)
+        view = self.state.round_view
+        self._deps.observer.on_update(
+            self.state.height + 1, len(self._open), len(view.decided_trainers), len(view.active)
+        )
+
+    def _deliver(self, header: UpdateHeader) -> None:
+        for node in self._nodes:
+            node.on_payloads([header])
+
+    def _is_finished(self) -> bool:
+        """Run the validators until the chain stops changing. Return whether the run is finished."""
+        self._step_validators()
+        return self.state.height >= self._rounds and self.state.height in self.collector.tests
+
+    def _step_validators(self) -> None:
+        moved = [True]
+        while self.state.height < self._rounds and any(moved):
+            self._approve_training()
+            moved = [node.step() for node in self._nodes]
+
+    def _approve_training(self) -> None:
+        """Let the validators approve the run's training settings, if the chain has others."""
+        prepared = self._deps.prepared
+        plan = build_training_plan(self.state, prepared.settings.training)
+        for validator in prepared.validators if plan or self.state.core.approvals else ():
+            if self.state.closed is None and (approval := build_approval(self.state, validator, plan)):
+                self.log.publish(approval)
+
+    def _record_block(self, state: ChainState) -> None:
+        self.best = choose_best(self.best, self._parent, state.head.certified_header, self._monitored)
+        self._parent = state.head.certified_header
+        self._retention.best_height = 0 if self.best is None else self.best.height
+        self._retention.on_block(state.head.header)
+        self._deps.stores.blocks.append(state.head)
+
+    def _on_commit(self, state: ChainState) -> None:
+        """Count a new block, and start the next round unless this was the last one."""
+        settled = {decision.update for decision in state.head.body.decisions}
+        self._open = {
+            update: header
+            for update, header in self._open.items()
+            if update not in settled and is_base_allowed(state.params.sync, header.base_height, state.height)
+        }
+        self._forget_old(state)
+        if not self._holds_updates or not self.lags:
+            self._engine.drop_updates(settled)  # at once, because the next trainings need the memory
+        self.collector.on_commit(state, self.log.size_bytes, self._trainers.awake)
+        if self._has_stalled():
+            self._rounds = state.height
+        if state.height < self._rounds:
+            self._open_round(state)
+        self._test_model()
+
+    def _forget_old(self, state: ChainState) -> None:
+        """Evict models and payloads that no validator needs any more."""
+        self._retention.on_commit(state)
+
+    def _test_model(self) -> None:
+        """Measure the newest model on the test set. Trainers and validators never get this data."""
+        height = self.state.height
+        if 0 < height < min(self._deps.tests_from, self._rounds):
+            return
+        task = self._engine.task
+        test = self._deps.shards.test
+        vector = self._engine.get_model(self.state.head.header.model)
+
+        def keep(metrics: dict[str, float]) -> None:
+            report = TestReport(height, metrics.pop("loss"), metrics)
+            self._deps.stores.keep_test(report)
+            if self.collector.on_test(report):
+                self._rounds = min(self._rounds, self.state.height)
+
+        measure_model = self._states.choose_test(height) or functools.partial(measure, task)
+        self.clock.submit("test", lambda: measure_model(vector, test), TEST_MS, keep)
+
+    def _has_stalled(self) -> bool:
+        """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""
+        if self.best is not None:
+            return 0 < self._settings.patience <= self.state.height - self.best.child.header.height
+        if 0 < self._settings.patience < self.state.height and self.state.head.header.loss is not None:
+            raise UsageError(
+                f"The chain has no {self._monitored.name} that --patience could watch, because too few validators "
+                "report one; use --monitor loss."
+            )
+        return False
+
+    def _explain_stop(self) -> str:
+        if self.state.closed is None and self._trainers.has_diverged():
+            return (
+                f"The chain stopped at height {self.state.height}: every trainer's update became infinite or not a "
+                "number; check that the loss is defined for every batch, or lower the learning rate."
+            )
+        if self.state.closed is None and self._trainers.have_spent_budgets():
+            return (
+                f"The chain stopped at height {self.state.height}: the privacy budget of every trainer is spent; raise "
+                "--dp-epsilon if less privacy is acceptable."
+            )
+        return explain_stop(self.state)
+
+
+def build_executor(workers: int) -> ThreadPoolExecutor:
+    """Return a pool of ``workers`` threads; 0 means one per core.
+
+    In each thread, libraries compute without further threads.
+    """
+    return ThreadPoolExecutor(workers or available_cores(), "flobc-worker", initializer=prepare_worker)

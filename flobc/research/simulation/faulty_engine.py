@@ -1,0 +1,344 @@
+"""A simulation: the nodes of :mod:`flobc.research.simulation.engine`, with a simulated network and faults.
+
+Theory of operation: messages take time, and may be lost, duplicated or reordered. Nodes join, leave, crash and lie, and
+their clocks are wrong. All of this follows from the scenario and its seed, on a virtual clock, so the same scenario
+gives the same chain. Nodes run the same code as in the services and do not know that they are simulated. The simulation
+decides only when messages arrive and which nodes run.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from concurrent.futures import Future
+
+from flobc.chain.seeded_keys import derive_identity, derive_operator
+from flobc.errors import FlobcError
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.node.chain_followers import Appender, Environment, LiveFollower
+from flobc.node.validator import ValidatorNode
+from flobc.node.validator_jobs import Scorer
+from flobc.protocol.configuration import Configuration, Plan
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import (
+    Announcement,
+    Invitation,
+    Join,
+    Presence,
+    Status,
+    UpdateHeader,
+    compute_update_id,
+    countersigning_bytes,
+    encode_record,
+    sign,
+)
+from flobc.research.attacks.byzantine_validators import choose_accomplices
+from flobc.research.attacks.registry import parse_validator_attack
+from flobc.research.simulation.churn import list_cuts, plan_churn
+from flobc.research.simulation.clock_skew import NodeClock
+from flobc.research.simulation.distributions import draw_share
+from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.network import Network, Node
+from flobc.research.simulation.scenario_loader import SimulationSpec, list_joiners
+from flobc.research.simulation.steering import build_approval
+from flobc.research.simulation.validators import BatchScorer, VirtualValidator
+
+HEADER_BYTES = 400
+"""Size of an update in the log beyond its payload: its header and the frames of its records."""
+ACK_BYTES = 64
+FLOAT_BYTES = 4
+"""Bytes per value of a whole model."""
+
+_LAST_HEIGHT = 2**63
+
+
+class FaultyEngine(SimulationEngine):
+    """A simulation with a simulated network, faults and attacks.
+
+    It cannot be resumed, because the state of the network and of the faults is not stored.
+    """
+
+    lags = True
+
+    def __init__(self, simulation: SimulationSpec, deps: EngineDeps) -> None:
+        settings = simulation.settings
+        scenario = simulation.scenario
+        self.network = Network(scenario.network, settings.seed, list_cuts(scenario, settings))
+        self._late = list_joiners(scenario, settings)
+        self._running = {Node("trainer", index) for index in range(settings.trainers) if index not in self._late}
+        self._wanted = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
+        self._changes_validators = any(
+            event.what in ("join", "remove") and event.validators for event in scenario.churn.events
+        )
+        self._removed: set[int] = set()
+        self._left: set[Node] = set()
+        self._running |= {Node("validator", index) for index in self._wanted}
+        self._validators: dict[int, VirtualValidator] = {}
+        self._passed: dict[int, ChainState] = {}
+        self._is_over = False
+        super().__init__(settings, deps, scenario)
+        attacks = map(parse_validator_attack, scenario.attacks.validators)
+        self._accomplices = choose_accomplices(
+            attacks, settings, deps.prepared, self.attacks, self.clock, lambda: self.log.state
+        )
+        self.log.on_append = self._on_append
+        self._steps = build_step_coding(deps.prepared.genesis)
+        self._heights: dict[int, int] = {}  # of the model that each trainer has
+
+    def _build_join(self, index: int) -> Join | None:
+        admission = self._settings.params.admission.mode
+        if admission == "allowlist" or index not in self._late:
+            return None
+        invited = None if admission != "invite" else self._scenario.run.invited or len(self._late)
+        return build_join(self.state.chain, self._deps.prepared.trainers[index], self._settings.seed, invited)
+
+    def _start_nodes(self) -> None:
+        plan_churn(self._scenario, self._settings, self.clock, self._start, self._end, self._change_members)
+        self.clock.call_later(self._scenario.run.time_limit, self._give_up)
+        for index in range(self._settings.validators):
+            if Node("validator", index) in self._running:
+                self._validators[index] = self._build_virtual(index)
+
+    def _change_members(self, node: Node, is_member: bool) -> None:
+        """Let the validators' operators agree that a node is to be a member, or no longer."""
+        if node.role == "validator":
+            self._wanted = self._wanted | {node.index} if is_member else self._wanted - {node.index}
+        elif not is_member:
+            self._removed.add(node.index)
+        self.clock.call_later(0, self._approve)  # after all events of this moment, which then make one plan
+
+    def _approve(self) -> None:
+        """Let each running validator approve the plan that gives the chain the agreed members (CHAIN-14)."""
+        prepared = self._deps.prepared
+        validators = tuple(sorted(prepared.validators[index].public_key for index in self._wanted))
+        unwanted = {prepared.trainers[index].public_key for index in self._removed}
+        for index, validator in self._validators.items():
+            identity = prepared.validators[index]
+            state = validator.follower.state
+            removed = tuple(sorted(unwanted.intersection(state.core.trainers)))
+            configuration = Configuration(validators, state.params, state.configuration.training)
+            plan = Plan(state.chain, state.configured_at, configuration, removed=removed)
+            approval = build_approval(state, identity, plan if removed or validators != state.validators else None)
+            if approval is not None:
+                validator.follower.publish(approval)
+
+    def _give_up(self) -> None:
+        self._is_over = True
+
+    def _is_finished(self) -> bool:
+        if self._is_over:
+            raise FlobcError(self._explain_stop())
+        return self._rounds in self.collector.tests
+
+    def _explain_stop(self) -> str:
+        reason = super()._explain_stop()
+        if reason.endswith("lower the learning rate."):
+            return reason
+        when = f"after {self.clock.now_ms / 1000:g} s of virtual time"
+        return f"{reason} ({when}; the scenario shows which nodes were cut off, crashed or silent.)"
+
+    def _start(self, node: Node) -> None:
+        if node in self._running:
+            return
+        self._running.add(node)
+        if node in self._left:
+            self._left.remove(node)
+            self._announce_status(node.index, Status.PRESENT)
+        size_bytes = self._count_download(node)
+        now_ms = self.clock.now_ms
+        at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "start", now_ms)
+        begin = self._start_trainer if node.role == "trainer" else self._start_validator
+        self.clock.call_later(at_ms - now_ms, lambda: begin(node))
+
+    def _start_trainer(self, node: Node) -> None:
+        self._on_head(node, self.state)
+
+    def _start_validator(self, node: Node) -> None:
+        """Start a validator with the newest state, and send it all open updates.
+
+        A real validator gets the state from a ledger.
+        """
+        if node not in self._running or node.index in self._validators:
+            return
+        self._validators[node.index] = self._build_virtual(node.index)
+        for header in list(self._open.values()):
+            self._carry_to(node.index, header)
+
+    def _end(self, node: Node, is_leaving: bool) -> None:
+        if is_leaving and node.role == "trainer" and node in self._running:
+            self._left.add(node)
+            self._announce_status(node.index, Status.STOPPED)
+        self._running.discard(node)
+        self.network.forget(node)
+        if node.role == "trainer":
+            self._trainers.stop(node.index)
+        elif node.index in self._validators:
+            self._validators.pop(node.index).stop()
+
+    def _build_virtual(self, index: int) -> VirtualValidator:
+        clocks = self._scenario.clocks
+        seed = self._settings.seed
+        deps = self._deps
+        prepared = deps.prepared
+        scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index])
+        log: Appender = Uplink(self, Node("validator", index))
+        if index in self._accomplices:
+            attack, who = self._accomplices[index]
+            scorer = attack.wrap_scorer(scorer, who)
+            log = attack.wrap_log(log, who)
+        drift_ppm = round(clocks.drift * (2 * draw_share(seed, "drift", index) - 1))
+        offset_ms = round(clocks.offset * (2 * draw_share(seed, "offset", index) - 1))
+        clock = NodeClock(self.clock, lambda: node.step(), drift_ppm, offset_ms)  # noqa: PLW0108 - built below
+        follower = LiveFollower(log, self.state, clock, self.log.offset, self.log.recall)
+        environment = Environment(follower, clock, self.speeds.durations, entropy=self.clock.now_ms.to_bytes(8))
+        node = ValidatorNode(environment, prepared.validators[index], scorer, deps.stores.seals)
+        return VirtualValidator(node, follower, clock, self.clock, self._scenario.network.poll)
+
+    def _send(self, index: int, header: UpdateHeader) -> int:
+        node = Node("trainer", index)
+        now_ms = self.clock.now_ms
+        update = compute_update_id(header).hex()
+        size_bytes = header.size_bytes + HEADER_BYTES
+        at_ms = self.network.send(node, now_ms, size_bytes, "updates", "update", update)
+        if self.network.is_doubled("update", update):
+            again_ms = self.network.send(node, now_ms, size_bytes, "updates", "update again", update)
+            self.clock.call_later(again_ms - now_ms, lambda: self._arrive(header))
+        return at_ms - now_ms
+
+    def _deliver(self, header: UpdateHeader) -> None:
+        for validator in self._validators:
+            self._carry_to(validator, header)
+
+    def _carry_to(self, validator: int, header: UpdateHeader) -> None:
+        now_ms = self.clock.now_ms
+        size_bytes = header.size_bytes + HEADER_BYTES
+        labels = (compute_update_id(header).hex(), now_ms)
+        at_ms = self.network.receive(Node("validator", validator), now_ms, size_bytes, header.trainer, *labels)
+        self._validators[validator].take_payload(at_ms, header)
+
+    def _ask_to_join(self, index: int, record: bytes) -> None:
+        """Send a trainer's request to join to a validator. The validator writes it to the log."""
+        now_ms = self.clock.now_ms
+        at_ms = self.network.send(Node("trainer", index), now_ms, len(record), "updates", "join", now_ms)
+
+        def relay() -> None:
+            if self._validators:
+                Uplink(self, Node("validator", min(self._validators))).append(b"", record)
+
+        self.clock.call_later(at_ms - now_ms, relay)
+
+    def _announce_status(self, index: int, status: Status) -> None:
+        """Send what a trainer's service sends when it stops or starts. The trainer itself may be asleep."""
+        identity = self._deps.prepared.trainers[index]
+        number = 1000 * self.clock.now_ms + 1 + (status is Status.PRESENT)  # above those that the trainer counted
+        record = Presence(self.state.chain, identity.public_key, self.state.height, number, status)
+        self._announce(index, sign(record, identity))
+
+    def _announce(self, index: int, record: Announcement) -> None:
+        now_ms = self.clock.now_ms
+        size_bytes = len(encode_record(record))
+        labels = ("presence", index, record.number) if isinstance(record, Presence) else ("key", index, now_ms)
+        at_ms = self.network.send(Node("trainer", index), now_ms, size_bytes, "updates", *labels)
+
+        def deliver() -> None:
+            for number, validator in self._validators.items():
+                node = Node("validator", number)
+                received_ms = self.network.receive(node, at_ms, size_bytes, record.sender, *labels)
+                validator.take_announcement(received_ms, record)
+
+        self.clock.call_later(at_ms - now_ms, deliver)
+
+    def _on_append(self, offset: int, record: bytes) -> None:
+        now_ms = self.clock.now_ms
+        for index, validator in self._validators.items():
+            node = Node("validator", index)
+            validator.take_record(self.network.receive(node, now_ms, len(record), "log", "log", offset), offset, record)
+
+    def _on_commit(self, state: ChainState) -> None:
+        super()._on_commit(state)
+        if self._removed or self._changes_validators:
+            self._approve()  # validators that were away, or whose approval came at a bad moment, approve now
+
+    def _spread_head(self, state: ChainState) -> None:
+        """Send the new head to every awake trainer. The simulated network determines when the head arrives."""
+        now_ms = self.clock.now_ms
+        for index in self._wake_trainers(state):
+            node = Node("trainer", index)
+            if node in self._running:
+                size_bytes = self._count_download(node)
+                at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "head", state.height)
+                self.clock.call_later(at_ms - now_ms, functools.partial(self._on_head, node, state))
+
+    def _on_head(self, node: Node, state: ChainState) -> None:
+        if node in self._running:
+            self._trainers.on_head(node.index, state)
+
+    def _count_download(self, node: Node) -> int:
+        """Return the bytes with which a node gets the newest model: steps or the whole, as a real one would."""
+        head = self.state.head.header
+        model_bytes = FLOAT_BYTES * self.state.genesis.model.size
+        if node.role == "validator":
+            return model_bytes * len(head.vectors)
+        last = self._heights.get(node.index)
+        self._heights[node.index] = head.height
+        return model_bytes if last is None else min(model_bytes, (head.height - last) * self._steps.size_bytes)
+
+    def _forget_old(self, state: ChainState) -> None:
+        """Evict models, payloads and states that no running validator needs.
+
+        This is called only when a block was certified, because only then every stored model belongs to a block.
+        """
+        self._passed[state.height] = state
+        if not self._validators:
+            return
+        lowest = min(validator.height for validator in self._validators.values())
+        for height in sorted(self._passed):
+            if height <= lowest:
+                self._retention.on_commit(self._passed.pop(height))
+        self.log.forget(min(validator.offset for validator in self._validators.values()))
+
+
+class Uplink:
+    """A validator's connection to the log; records arrive in the order in which they were sent."""
+
+    def __init__(self, simulation: FaultyEngine, node: Node) -> None:
+        self._simulation = simulation
+        self._node = node
+
+    def append(self, key: bytes, value: bytes) -> Future[None]:
+        """Send a record to the log. The returned future completes when the acknowledgement arrives."""
+        network = self._simulation.network
+        clock = self._simulation.clock
+        labels = ("record", clock.now_ms, hashlib.sha256(value).hexdigest())
+        answer: Future[None] = Future()
+
+        def arrive() -> None:
+            self._append(value)
+            back_ms = network.receive(self._node, clock.now_ms, ACK_BYTES, "answers", *labels)
+            clock.call_later(back_ms - clock.now_ms, functools.partial(answer.set_result, None))
+
+        at_ms = network.send(self._node, clock.now_ms, len(value), "log", *labels)
+        clock.call_later(at_ms - clock.now_ms, arrive)
+        if network.is_doubled(*labels):
+            again_ms = network.send(self._node, clock.now_ms, len(value), "log", "again", *labels)
+            clock.call_later(again_ms - clock.now_ms, functools.partial(self._append, value))
+        return answer
+
+    def _append(self, value: bytes) -> None:
+        self._simulation.log.append(value)
+
+
+def build_join(chain: bytes, trainer: Identity, seed: int, invited: int | None) -> Join:
+    """Return a trainer's unsigned request to join.
+
+    ``invited`` is the number of joins that the invitation allows; None means that no invitation is needed. All joining
+    trainers use the same invitation.
+    """
+    if invited is None:
+        return Join(chain, trainer.public_key, None)
+    operator = derive_operator(seed)
+    secret = derive_identity(seed, "invitation", 0)
+    unsigned = Invitation(chain, operator.public_key, secret.public_key, invited, _LAST_HEIGHT)
+    message = countersigning_bytes(chain, trainer.public_key, secret.public_key)
+    return Join(chain, trainer.public_key, sign(unsigned, operator), secret.sign(message))

@@ -1,0 +1,123 @@
+"""Compute when messages arrive, from latency, bandwidth, loss, reordering and partitions.
+
+Nodes never send to each other directly: every message passes through the servers (Kafka, ledgers). ``send`` is for
+messages from a node to the servers, ``receive`` for messages from the servers to a node.
+
+Like Kafka's clients, nodes resend lost messages and keep the order of records with the same key. So no message is lost
+for good, and a delayed message also delays later ones with its key.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from flobc.protocol.parameter_fields import PPM
+from flobc.research.simulation.distributions import draw, draw_share, is_drawn
+from flobc.research.simulation.scenario import LinkScenario, NetworkScenario
+
+Span = tuple[int, int]
+_MAX_TRIES = 1_000
+
+
+@dataclass(frozen=True)
+class Node:
+    """A node: its role and its number. The role selects the link in the scenario."""
+
+    role: str
+    index: int
+
+    def __str__(self) -> str:
+        return f"{self.role} {self.index}"
+
+
+@dataclass
+class _Line:
+    """One direction of a link.
+
+    ``busy_until_ms``: when the link is free again. ``last_ms``: last arrival for each key.
+    """
+
+    latency_ms: int
+    bytes_per_s: int
+    busy_until_ms: int = 0
+    last_ms: dict[object, int] = field(default_factory=dict)
+
+
+class Network:
+    """The links between all nodes and the servers. ``cuts``: time spans in which a node cannot reach the servers."""
+
+    def __init__(self, scenario: NetworkScenario, seed: int, cuts: Mapping[Node, tuple[Span, ...]]) -> None:
+        self._scenario = scenario
+        self._seed = seed
+        self._cuts = cuts
+        self._lines: dict[tuple[Node, str], _Line] = {}
+        self.bytes: defaultdict[str, int] = defaultdict(int)
+        """Bytes sent and received by role, without retransmissions."""
+
+    def send(self, node: Node, now_ms: int, size_bytes: int, key: object, *labels: object) -> int:
+        """Return when a message that ``node`` sends now reaches the servers."""
+        return self._pass(node, "up", now_ms, size_bytes, key, labels)
+
+    def receive(self, node: Node, now_ms: int, size_bytes: int, key: object, *labels: object) -> int:
+        """Return when a message that the servers send now reaches ``node``."""
+        return self._pass(node, "down", now_ms, size_bytes, key, labels)
+
+    def is_doubled(self, *labels: object) -> bool:
+        """Return whether this message is duplicated, so that its topic contains it twice."""
+        return is_drawn(self._scenario.duplication, self._seed, "doubled", *labels)
+
+    def forget(self, node: Node) -> None:
+        """Close the connection of ``node``, so that messages on its link no longer delay later messages."""
+        for direction in ("up", "down"):
+            self._lines.pop((node, direction), None)
+
+    def _pass(
+        self, node: Node, direction: str, now_ms: int, size_bytes: int, key: object, labels: tuple[object, ...]
+    ) -> int:
+        line = self._get_line(node, direction)
+        self.bytes[f"{node.role} {direction}"] += size_bytes
+        start_ms = self._wait(node, max(now_ms, line.busy_until_ms))
+        line.busy_until_ms = start_ms + size_bytes * 1_000 // line.bytes_per_s
+        due_ms = line.busy_until_ms + self._draw_delay(node, direction, line.latency_ms, labels)
+        due_ms = max(self._wait(node, due_ms), line.last_ms.get(key, 0))
+        line.last_ms[key] = due_ms
+        return due_ms
+
+    def _draw_delay(self, node: Node, direction: str, latency_ms: int, labels: tuple[object, ...]) -> int:
+        scenario = self._scenario
+        seed = self._seed
+        where = (node.role, node.index, direction, *labels)
+        jitter_ppm = self._get_link(node).jitter
+        delay_ms = latency_ms
+        if jitter_ppm:
+            delay_ms += round(latency_ms * jitter_ppm * (2 * draw_share(seed, "jitter", *where) - 1) / PPM)
+        if is_drawn(scenario.reordering, seed, "held back", *where):
+            delay_ms += round(scenario.held_back * draw_share(seed, "how long", *where))
+        for attempt in range(_MAX_TRIES):
+            if not is_drawn(scenario.loss, seed, "lost", attempt, *where):
+                break
+            delay_ms += scenario.retry
+        return delay_ms
+
+    def _wait(self, node: Node, time_ms: int) -> int:
+        """Return ``time_ms``, or the end of the partition if the node is cut off at that time."""
+        for start_ms, end_ms in self._cuts.get(node, ()):
+            if start_ms <= time_ms < end_ms:
+                time_ms = end_ms
+        return time_ms
+
+    def _get_line(self, node: Node, direction: str) -> _Line:
+        line = self._lines.get((node, direction))
+        if line is None:
+            link = self._get_link(node)
+            seed = self._seed
+            line = self._lines[node, direction] = _Line(
+                max(0, draw(link.latency, seed, "latency", node.role, node.index)),
+                max(1, draw(getattr(link, direction), seed, "bandwidth", node.role, node.index, direction)),
+            )
+        return line
+
+    def _get_link(self, node: Node) -> LinkScenario:
+        return self._scenario.trainers if node.role == "trainer" else self._scenario.validators

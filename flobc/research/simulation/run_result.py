@@ -1,0 +1,373 @@
+"""The result of a run: its history and updates as rows for a table, its model, and its verification."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.analysis.absences import compute_attendance
+from flobc.analysis.contribution import describe_contribution, describe_range, read_statement
+from flobc.analysis.overfitting import list_overfitting_advice
+from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice
+from flobc.analysis.site_table import SiteTable
+from flobc.chain.offchain_metadata import Annotations, SiteNodes
+from flobc.chain.readers import ChainReader, open_chain
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import TestReport
+from flobc.chain.run_directory import Stores
+from flobc.chain.summary import (
+    BlockSummary,
+    describe_outcome,
+    explain_outcome,
+    get_trust_shares,
+    read_score,
+    summarize_block,
+)
+from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.errors import NotFoundError, UsageError
+from flobc.learning.data.site_results import measure_alone, measure_sites, segment_samples, train_sites_alone
+from flobc.learning.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
+from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
+from flobc.learning.task_api.split_overlap import describe_overlap
+from flobc.learning.task_api.task import Examples, Splits, Vector
+from flobc.learning.task_api.triggers import Probe, TriggerResult, describe_backdoors, measure_triggers
+from flobc.model_export.export import read_model
+from flobc.preparation.genesis_builder import PreparedChain
+from flobc.preparation.resolve import describe_settings
+from flobc.protocol.best_model import BestModel
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.trust import WEIGHT_ONE
+from flobc.research.simulation.steering import get_training
+from flobc.text.formatting import show_count
+
+Row = dict[str, Any]
+"""One row of a table. ``pandas.DataFrame`` accepts a list of rows."""
+Callback = Callable[[Row], object]
+"""A function that gets the row of each finished round. If it returns True, the run ends."""
+
+
+def build_history_row(block: BlockSummary, test: TestReport | None, seconds: float | None) -> Row:
+    """Return a round as a row: its model's results on the test set, the numbers of updates, and its duration."""
+    values = {} if test is None else test.values
+    counts = {"accepted": block.accepted, "rejected": block.num_rejected}
+    return {"height": block.height, **values, **counts, "seconds": seconds}
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class RunResult:
+    """What ``run`` returns. Its tables are lists of dictionaries, which ``pandas.DataFrame`` accepts.
+
+    Attributes:
+        state: The chain's last state.
+        blocks: All blocks, from height 1.
+        tests: The results on the test set by height. Height 0 is the untrained model.
+        directory: Where the run is stored, or None if it is only in memory.
+        prepared: The task, the genesis and the nodes' keys.
+        stores: The log, and the stores of blocks, models and updates.
+        seconds: The duration of each round that this process computed, by height.
+        attacks: The name of each attacker's attack, by the trainer's number.
+        test_set: The examples on which the models are tested.
+        test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
+        splits: The whole data set, or None if the task divides its data itself.
+        probes: Validation examples without and with each of the task's triggers.
+        best: The certified headers that name the best model, or None if the validators measured none.
+        site_nodes: The name and the keys of each site, if the trainers are sites.
+    """
+
+    state: ChainState
+    blocks: tuple[Block, ...]
+    tests: dict[int, TestReport]
+    directory: Path | None
+    prepared: PreparedChain
+    stores: Stores
+    seconds: Mapping[int, float]
+    attacks: Mapping[int, str]
+    test_set: Examples
+    test_groups: npt.NDArray[np.str_] | None
+    splits: Splits | None = None
+    probes: Sequence[Probe] = ()
+    best: BestModel | None = None
+    site_nodes: tuple[SiteNodes, ...] = ()
+
+    def __repr__(self) -> str:
+        last = self.tests[max(self.tests)]
+        shown = "".join(f", test {name} {value:.4f}" for name, value in (last.metrics or last.values).items())
+        rounds = show_count(self.state.height, "round")
+        return f"<RunResult of {self.prepared.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
+
+    @property
+    def settings(self) -> list[dict[str, str]]:
+        """One row per parameter that the run has read: its name ``parameter``, its ``value`` and its ``source``."""
+        return describe_settings(self.prepared.settings)
+
+    @property
+    def test_accuracy(self) -> float | None:
+        """The last model's accuracy on the test set. It is None if the task has other metrics."""
+        return self.tests[max(self.tests)].accuracy
+
+    @property
+    def trust(self) -> dict[int, float]:
+        """Each trainer's share of all trust, by the trainer's number."""
+        shares = get_trust_shares(self.state)
+        return {number: shares[key] for key, number in self._numbers.items() if key in shares}
+
+    @cached_property
+    def history(self) -> list[Row]:
+        """One row per round: height, loss and metrics on the test set, accepted and rejected updates, seconds."""
+        return [
+            build_history_row(
+                summarize_block(self.state.genesis, block), self.tests.get(block.height), self.seconds.get(block.height)
+            )
+            for block in self.blocks
+        ]
+
+    @cached_property
+    def updates(self) -> list[Row]:
+        """One row per decided update.
+
+        ``weight`` is the update's real share of the round's aggregate, from which the server optimiser computes the new
+        model. ``trust`` is the trainer's share of all trust after the round. The outcome is ``accepted``, or the reason
+        why the update was not used. ``treatment`` says what the aggregation rule ``rule`` did with the update (AGG-32).
+        ``explanation`` says both in plain words. ``backstop`` is the
+        level of the block's backstop.
+        """
+        rows = []
+        reader = self.open_chain()
+        for step in fold_log(reader.begin(), reader.records()):
+            if step.committed is None:
+                continue
+            shares = get_trust_shares(step.after)
+            for decision in step.committed.body.decisions:
+                number = self._numbers.get(decision.trainer)
+                rows.append(
+                    {
+                        "height": step.committed.height,
+                        "trainer": number,
+                        "score": read_score(reader.genesis, decision),
+                        "weight": decision.share / WEIGHT_ONE,
+                        "trust": shares.get(decision.trainer),
+                        "outcome": describe_outcome(decision),
+                        "treatment": decision.treatment.name.lower(),
+                        "explanation": explain_outcome(decision),
+                        "backstop": step.committed.header.backstop.name.lower(),
+                        "rule": step.committed.header.rule or None,
+                        "staleness": decision.staleness,
+                        "attack": None if number is None else self.attacks.get(number),
+                    }
+                )
+        return rows
+
+    @cached_property
+    def contribution(self) -> list[Row]:
+        """The contribution statement of the whole run: one row per trainer, by rank (`flobc docs contribution`).
+
+        **Raises** UsageError if the chain does not score updates jointly.
+        """
+        return self.compute_contribution()
+
+    def compute_contribution(self, first: int = 1, last: int | None = None) -> list[Row]:
+        """Return ``contribution`` for the blocks ``first`` to ``last`` (default: the newest).
+
+        **Raises** UsageError if the run does not have these blocks, and NotFoundError if some of them were deleted.
+        """
+        last = self.state.height if last is None else last
+        if not 1 <= first <= last <= self.state.height:
+            raise UsageError(f"The run has the blocks 1 to {self.state.height}; {first} to {last} is no range of them.")
+        statement = read_statement(self.open_chain(), first, last)
+        if statement.missing:
+            raise NotFoundError(describe_range(statement))
+        numbers = [self._numbers.get(item.trainer) for item in statement.contributions]
+        return [
+            {
+                "trainer": number,
+                **describe_contribution(item),
+                "attack": self.attacks.get(number) if number is not None else None,
+            }
+            for number, item in zip(numbers, statement.contributions, strict=True)
+        ]
+
+    @cached_property
+    def notices(self) -> list[Row]:
+        """What kept happening in the last rounds: rows with ``kind``, ``cause``, ``keys`` and ``message``.
+
+        They name trainers that are left out or absent, sites whose data stands out, and a backstop without progress
+        (`flobc docs notices`).
+        """
+        return [
+            describe_notice(notice, Annotations(self.names, sites=self.site_nodes)) for notice in self.list_notices()
+        ]
+
+    def list_notices(self) -> list[Notice]:
+        """Return ``notices`` as objects."""
+        absent = compute_attendance(self.state.params, self.state.core).list_notices()
+        return self._watch.list_notices() + absent
+
+    @cached_property
+    def _watch(self) -> NoticeWatch:
+        return NoticeWatch(self.state.genesis.params, self.blocks, self.site_nodes)
+
+    @property
+    def site_table(self) -> SiteTable | None:
+        """The part of ``sites`` that the blocks certify, as an object; None if the trainers are no sites."""
+        return self._watch.build_table(self.state.genesis.metric_name)
+
+    @cached_property
+    def sites(self) -> list[Row]:
+        """One row per site: its ``site_tests``, and what the blocks say about it (`flobc docs site-table`).
+
+        If the trainers are sites, rows have ``size``, ``is_size_agreed``, ``claimed_size``, ``share``, ``size_share``,
+        ``validation_loss``, ``validation_metric``, ``is_known_to_differ``, ``finding`` and the key ``trainer``. A site
+        without test examples has 0 ``examples``, and NaN as its loss and metrics.
+        """
+        rows = {row["site"]: row for row in self.site_tests}
+        untested = {"examples": 0, **dict.fromkeys(self.tests[max(self.tests)].values, math.nan)}
+        table = self.site_table
+        for row in () if table is None else table.rows:
+            rows[row.site] = rows.get(row.site, {"site": row.site, **untested}) | asdict(row)
+        return [rows[site] for site in sorted(rows)]
+
+    @cached_property
+    def site_tests(self) -> list[Row]:
+        """The last model's results on each site's test examples: rows with ``site``, ``examples``, loss and metrics.
+
+        A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
+        examples do not define it, such as the AUC of a single class.
+        """
+        metrics = self.tests[max(self.tests)].values
+        return measure_sites(self.prepared.task, self.vector, self.test_set, self.test_groups, metrics)
+
+    @cached_property
+    def sites_alone(self) -> list[Row]:
+        """The same rows as ``site_tests``, for the model that each site gets if it trains alone.
+
+        Each site starts from the chain's first model, trains three times as long as in the run, and keeps the model
+        with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it
+        uses the task's own settings. The first use of this attribute does this training.
+        """
+        if self.splits is None:
+            return []
+        return measure_alone(self.prepared.task, self.vectors_alone, self.splits, self.tests[max(self.tests)].values)
+
+    @cached_property
+    def vectors_alone(self) -> dict[str, Vector]:
+        """The models of ``sites_alone`` by site. **Shapes**: (D,) each."""
+        if self.splits is None:
+            return {}
+        task = self.prepared.task
+        is_private = self.state.params.privacy.noise
+        get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
+        rounds = [get_settings(height) for height in range(self.state.height)]
+        return train_sites_alone(task, self.prepared.initial_model, self.splits, rounds)
+
+    @cached_property
+    def masks(self) -> dict[str, npt.NDArray[np.uint8]]:
+        """For a segmentation, a test image of each site with its true mask and the last model's: (3, H, W) each."""
+        return segment_samples(self.prepared.task, self.vector, self.test_set, self.test_groups)
+
+    @cached_property
+    def advice(self) -> list[str]:
+        """What is wrong with the last model, such as a backdoor or that it always answers the same, and what to try."""
+        task = self.prepared.task
+        advice = list(describe_backdoors(self._trigger_results).values())
+        if self.splits is not None:
+            advice += describe_overlap(self.splits)
+        if has_capability(task, AdvisingTask):
+            advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
+        else:
+            advice += compare_with_shuffled_labels(task, self.vector, self.test_set)
+        if self.best is not None and self.prepared.settings.monitor == "loss":
+            advice += list_overfitting_advice(self.blocks, self.best.height)
+        return advice
+
+    @property
+    def triggers(self) -> list[Row]:
+        """One row for each trigger of a ``TriggerTask``: ``trigger``, ``target``, ``unmarked`` and ``marked``.
+
+        The last two are the shares of other classes' validation examples that the last model assigns to the target,
+        without and with the trigger (`flobc docs backdoors`).
+        """
+        return [asdict(result) for result in self._trigger_results]
+
+    @cached_property
+    def _trigger_results(self) -> list[TriggerResult]:
+        return measure_triggers(self.prepared.task, self.vector, self.probes) if self.probes else []
+
+    @cached_property
+    def names(self) -> dict[bytes, str]:
+        """The names of trainers and validators by their public keys, such as ``trainer 0``."""
+        validators = {item.public_key: f"validator {number}" for number, item in enumerate(self.prepared.validators)}
+        return validators | {key: f"trainer {number}" for key, number in self._numbers.items()}
+
+    @cached_property
+    def vector(self) -> Vector:
+        """The last model as one float32 vector, as the chain stores it. **Shapes**: (D,)."""
+        model = self.stores.models.get(self.state.head.header.model)
+        if model is None:
+            raise NotFoundError(f"The last model of the run in {self.directory} was deleted; export it from a copy.")
+        return model
+
+    @cached_property
+    def model(self) -> Any:
+        """The last model as the task's own object, ready to predict: for a torch task, a module in evaluation mode.
+
+        **Raises** UsageError if the task has no such object.
+        """
+        return self._restore(self.vector)
+
+    @property
+    def best_height(self) -> int | None:
+        """The height of the model with the validators' best ``monitor``, by default the loss; None if there is none.
+
+        The test set has no part in this. Neither has the last model, which only a further block would measure.
+        """
+        return None if self.best is None else self.best.height
+
+    @cached_property
+    def best_vector(self) -> Vector:
+        """The model of ``best_height``, like ``vector``. **Raises** NotFoundError if there is none."""
+        if self.best is None:
+            raise NotFoundError("The validators have measured no model of this run; use the last model.")
+        return read_model(self.open_chain(), self.best.height)
+
+    @cached_property
+    def best_model(self) -> Any:
+        """The model of ``best_height``, like ``model``. **Raises** like ``model`` and ``best_vector``."""
+        return self._restore(self.best_vector)
+
+    def _restore(self, vector: Vector) -> Any:
+        task = self.prepared.task
+        if not has_capability(task, ExportableTask):
+            raise UsageError(
+                f"The task {task.name} describes its model only as a vector of numbers; use result.vector instead."
+            )
+        return task.restore_model(vector, self.state.genesis.model)
+
+    def verify(self, *, full: bool = True) -> VerifyReport:
+        """Verify the whole chain. With ``full``, also recompute every model from its updates.
+
+        The report's ``complete`` is False if something could not be checked; ``warnings`` say what and why.
+
+        **Raises** VerificationError if the chain is invalid.
+        """
+        return verify_chain(self.open_chain(), full=full)
+
+    def open_chain(self) -> ChainReader:
+        """Return the stored chain, for the functions of ``flobc.chain``."""
+        if self.directory is None:
+            reader = StoresReader(self.state.genesis, self.stores)
+            reader.keys = self.prepared.validators
+            return reader
+        return open_chain(self.directory)
+
+    @cached_property
+    def _numbers(self) -> dict[bytes, int]:
+        return {identity.public_key: number for number, identity in enumerate(self.prepared.trainers)}

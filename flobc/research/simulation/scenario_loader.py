@@ -1,0 +1,184 @@
+"""Load a scenario from a file and check it. Every error names file, line and key."""
+
+from __future__ import annotations
+
+import dataclasses
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.text_files import load_text
+from flobc.config import yaml_loader
+from flobc.config.attack_notation import choose_attackers
+from flobc.config.file_validation import read_model
+from flobc.config.parameters import Given
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.yaml_loader import SourceFile, parse_document
+from flobc.errors import ParameterError, UsageError
+from flobc.learning.task_api.task import Task
+from flobc.preparation.resolve import resolve
+from flobc.protocol.parameter_fields import PPM
+from flobc.research.attacks.registry import build_attacks, parse_validator_attack
+from flobc.research.simulation.network import Node
+from flobc.research.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario, find_key
+from flobc.text.formatting import show_count
+
+
+def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    """Check that the values of different keys fit together. **Raises** UsageError that names line and key."""
+    _check_run(scenario, settings, source)
+    _check_attacks(scenario, settings, source)
+    total = sum(group.share for group in scenario.speeds.stragglers)
+    sentence = f"have shares that add up to {total / PPM:.0%}; lower them to 100% or less."
+    source.require(total <= PPM, "speeds.stragglers", sentence)
+    _check_nodes(scenario, settings, source)
+    _check_events(scenario, settings, source)
+
+
+def _check_run(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    admission = settings.params.admission.mode
+    sentence = f"has no effect while run.admission is {admission}; leave it out, or use invite."
+    source.require(scenario.run.invited is None or admission == "invite", "run.invited", sentence)
+    if admission != "allowlist":
+        joiners = list_joiners(scenario, settings)
+        sentence = f"is {admission}, but churn.events has no event of the kind join; add one."
+        source.require(joiners, "run.admission", sentence)
+        members = settings.trainers - len(joiners)
+        sentence = f"is less than the {show_count(members, 'trainer')} of the genesis; raise it."
+        source.require(members <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
+
+
+def _check_attacks(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    key = "attacks.trainers"
+    try:
+        build_attacks(settings)
+        key = "attacks.validators"
+        choose_attackers(map(parse_validator_attack, scenario.attacks.validators), settings.validators, "validator")
+    except UsageError as error:
+        raise source.build_error(key, f"cannot be: {error}") from error
+
+
+def _check_nodes(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    """Check that the nodes named in events, rates and partitions exist."""
+    counts = {"trainers": settings.trainers, "validators": settings.validators}
+    churn = scenario.churn
+    partitions = scenario.partitions
+    groups: dict[str, tuple[Any, ...]] = {
+        "churn.events": churn.events,
+        "churn.rates": churn.rates,
+        "partitions": partitions,
+    }
+    for path, part in ((f"{name}.{index}", part) for name, parts in groups.items() for index, part in enumerate(parts)):
+        source.require(part.trainers or part.validators, path, "names no node; add the key trainers or validators.")
+        for role, count in counts.items():
+            maximum = max(getattr(part, role).numbers, default=0)
+            sentence = f"names number {maximum}, but there are {count} {role}, numbered 0 to {count - 1}."
+            source.require(maximum < count, f"{path}.{role}", sentence)
+    for index, partition in enumerate(partitions):
+        is_later = partition.to > partition.from_
+        source.require(is_later, f"partitions.{index}.to", "must be later than the partition's from.")
+
+
+def _check_events(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    """Check that each node's events are possible in this order. For example, only a stopped node can return."""
+    runs: dict[Node, tuple[bool, int]] = {}
+    events = sorted(enumerate(scenario.churn.events), key=lambda item: (item[1].at, item[0]))
+    members = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
+    source.require(members, "churn.events", "lets all validators join later; at least one must be in the genesis.")
+    for index, event in events:
+        path = f"churn.events.{index}"
+        is_in_time = event.at <= scenario.run.time_limit
+        source.require(is_in_time, f"{path}.at", "is after run.time_limit, when the simulation ends; lower it.")
+        nodes = list_nodes(event, settings, "event", index)
+        named = {node.index for node in nodes if node.role == "validator"}
+        if event.what == "remove":  # a node that is removed keeps running, or stays away
+            members -= named
+            source.require(members, f"{path}.what", "would leave the chain without validators; remove fewer.")
+            continue
+        members |= named if event.what == "join" else set()
+        for node in nodes:
+            is_late = event.what == "join" and node in runs  # a node that joins must not have run before
+            running, since = runs.get(node, (event.what != "join", -1))
+            begins = event.what in ("join", "return")
+            is_now = "runs" if running else "does not run"
+            sentence = f"cannot be {event.what} for {node}, which {is_now} at that time."
+            source.require(not is_late and since != event.at and running is not begins, f"{path}.what", sentence)
+            runs[node] = (begins, event.at)
+
+
+def list_joiners(scenario: Scenario, settings: ResolvedSettings, role: str = "trainer") -> frozenset[int]:
+    """Return the numbers of the nodes of a role that join by an event. They do not run at the beginning."""
+    joining = [(index, event) for index, event in enumerate(scenario.churn.events) if event.what == "join"]
+    nodes = (node for index, event in joining for node in list_nodes(event, settings, "event", index))
+    return frozenset(node.index for node in nodes if node.role == role)
+
+
+def list_nodes(
+    part: EventScenario | RateScenario | PartitionScenario, settings: ResolvedSettings, kind: str, index: int
+) -> list[Node]:
+    """Return the nodes that an event, rate or partition affects.
+
+    The seed for a random choice contains ``kind`` and ``index``.
+    """
+    plural = "s" if kind == "event" else ""  # never change these labels: the random choice depends on them
+    trainers = part.trainers.choose(settings.trainers, settings.seed, kind, index, f"trainer{plural}")
+    validators = part.validators.choose(settings.validators, settings.seed, kind, index, f"validator{plural}")
+    return [Node("trainer", number) for number in trainers] + [Node("validator", number) for number in validators]
+
+
+@dataclass(frozen=True)
+class SimulationSpec:
+    """A checked scenario with the run settings derived from it. ``text`` is the scenario's YAML, if it was loaded."""
+
+    scenario: Scenario
+    settings: ResolvedSettings
+    text: str = ""
+
+
+def load_simulation(
+    path: Path, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
+) -> SimulationSpec:
+    """Return the simulation that a file describes.
+
+    ``changes`` override parameters in its section ``run``. ``data_directory`` is used if the scenario names no
+    directory for data sets. ``task`` replaces the task that the scenario names.
+
+    **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
+    """
+    return read_simulation(
+        path.name, load_text(path, "scenario", "`flobc docs simulation`"), changes, data_directory, task
+    )
+
+
+def read_simulation(
+    name: str, text: str, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
+) -> SimulationSpec:
+    """Like ``load_simulation``, but parse ``text``.
+
+    **Raises** UsageError that names the file ``name``, line and key.
+    """
+    source, root = parse_document(name, text)
+    return dataclasses.replace(check_simulation(source, root, changes, data_directory, task), text=text)
+
+
+def check_simulation(
+    source: SourceFile,
+    root: yaml_loader.Node,
+    changes: Given | None = None,
+    data_directory: Path | None = None,
+    task: Task | None = None,
+) -> SimulationSpec:
+    """Like ``read_simulation``, but start from the root node of a parsed file.
+
+    **Raises** UsageError that names file, line and key.
+    """
+    scenario = read_model(Scenario, source, root)
+    given = {**({"data_dir": data_directory} if data_directory else {}), **scenario.given, **(changes or {})}
+    try:
+        settings, _ = resolve(given, task, purpose="simulation")
+    except ParameterError as error:
+        name = error.parameter.partition(".")[0]
+        key = find_key(name) or f"run.{name}"
+        raise source.build_error(key, f"cannot be applied: {error}") from error
+    check_scenario(scenario, settings, source)
+    return SimulationSpec(scenario, settings)

@@ -1,0 +1,48 @@
+"""How long each trainer needs for a training, and which trainers are stragglers."""
+
+from __future__ import annotations
+
+from flobc.node.seeds import Durations, derive_bits
+from flobc.protocol.parameter_fields import PPM
+from flobc.research.simulation.distributions import draw, draw_share
+from flobc.research.simulation.scenario import SpeedsScenario
+
+
+class Speeds:
+    """The durations of trainings.
+
+    Each trainer has its own mean duration, and its single trainings vary around this mean.
+    """
+
+    def __init__(self, scenario: SpeedsScenario, trainers: int, seed: int) -> None:
+        self._scenario = scenario
+        self._seed = seed
+        self._factors = _choose_stragglers(scenario, trainers, seed)
+        self.durations = Durations(
+            seed,
+            score_ms=scenario.scoring,
+            evaluate_ms=scenario.evaluating,
+            aggregate_ms=scenario.aggregating,
+        )
+
+    def get_mean_ms(self, trainer: int) -> float:
+        """Return the mean duration of this trainer's trainings."""
+        mean_ms = draw(self._scenario.training, self._seed, "speed", trainer)
+        return max(1, mean_ms) * self._factors.get(trainer, 1.0)
+
+    def draw_training_ms(self, trainer: int, *labels: object) -> int:
+        """Return the duration of one training; the same labels give the same duration."""
+        spread = self._scenario.variation / PPM * (2 * draw_share(self._seed, "training", trainer, *labels) - 1)
+        return max(1, round(self.get_mean_ms(trainer) * (1 + spread)))
+
+
+def _choose_stragglers(scenario: SpeedsScenario, trainers: int, seed: int) -> dict[int, float]:
+    """Return the slowdown factor of each straggler. No trainer is in two groups of stragglers."""
+    ranked = sorted(range(trainers), key=lambda number: (derive_bits(seed, "straggler", number), number))
+    factors: dict[int, float] = {}
+    start = 0
+    for group in scenario.stragglers:
+        stop = min(trainers, start + (trainers * group.share + PPM // 2) // PPM)
+        factors.update(dict.fromkeys(ranked[start:stop], group.factor))
+        start = stop
+    return factors

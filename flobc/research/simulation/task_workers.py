@@ -1,0 +1,133 @@
+"""Worker processes for training and scoring, so that the main process's Python code does not slow them down.
+
+**Why processes.** A thread that computes with torch needs the interpreter's lock (GIL) between any two operations.
+While another thread runs Python code, the first thread waits several milliseconds for the lock each time. A worker
+process has its own lock. It receives vectors and examples and keeps no state, so its results are bit-identical to those
+of the task itself.
+
+Each worker builds its own task; see ``TaskInProcesses``.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import pickle
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+import cloudpickle  # type: ignore[import-untyped]
+
+from flobc.host.process_memory import keep_freed_memory
+from flobc.host.process_pool import ProcessPool
+from flobc.learning.frameworks.thread_limits import prepare_worker, renew_default_generators
+from flobc.learning.task_api.calls import (
+    evaluate_many,
+    evaluate_with_metric,
+    get_chain_metric,
+    judge_many,
+    measure,
+    prefers_many,
+    train_many,
+)
+from flobc.learning.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
+from flobc.learning.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
+from flobc.node.local_update import RemoteTraining, TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
+
+_NICENESS = 10
+"""Workers run at a lower priority than the main process, because all workers sometimes wait for the main process.
+
+This saves a sixth of a round's time.
+"""
+
+T = TypeVar("T")
+
+_worker_task: Task
+"""In a worker process: its task."""
+
+
+class TaskInProcesses(RemoteTraining):
+    """A :class:`~flobc.Task` that uses ``count`` worker processes to train and score many models at once.
+
+    Each worker calls ``build_task`` to get a task that equals ``task``. A call waits while all workers are busy.
+
+    **Raises** whatever keeps the workers from getting their task. Calls raise WorkerDied if a worker was killed.
+    """
+
+    def __init__(self, task: Task, build_task: Callable[[], Task], count: int) -> None:
+        # Unlike pickle, cloudpickle sends the classes and functions of a script, which workers cannot import.
+        self._pool = ProcessPool(count, _initialize_worker, (cloudpickle.dumps(build_task),))
+        try:
+            for started in [self._pool.submit(os.getpid) for _ in range(count)]:
+                self._pool.get_result(started)
+        except BaseException:
+            self.close()
+            raise
+        # calls for a single model run in this process, except for tests
+        self.name = task.name
+        self.default_settings = task.default_settings
+        self.model_info = task.model_info
+        self.initial_vector = task.initial_vector
+        self.load = task.load
+        self.train = task.train
+        self.evaluate = task.evaluate
+        self.get_chain_metric = functools.partial(get_chain_metric, task)
+        self.prefers_many = functools.partial(prefers_many, task)
+        if has_capability(task, PartitionedTask):
+            self.load_partitions = task.load_partitions
+        if has_capability(task, LoopDeclaringTask):
+            self.has_own_loop = task.has_own_loop
+
+    def train_many(
+        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+    ) -> list[TrainResult]:
+        """Call the task's ``train_many`` in a worker process."""
+        return self._ask(train_many, vectors, shards, settings, seeds)
+
+    def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Call the task's ``evaluate_many`` in a worker process."""
+        return self._ask(evaluate_many, vectors, examples)
+
+    def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
+        """Call the function ``evaluate_with_metric`` in a worker process."""
+        return self._ask(evaluate_with_metric, vector, examples, name)
+
+    def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Call the task's ``judge_many`` in a worker process."""
+        return self._ask(judge_many, vectors, examples)
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Call the function ``measure`` in a worker process."""
+        return self._ask(measure, vector, examples)
+
+    def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
+        """Call the function ``train_updates`` in a worker process."""
+        return self._ask(train_updates, coding, base, [_load_residual(training) for training in trainings])
+
+    def close(self) -> None:
+        """End all worker processes."""
+        self._pool.kill()
+
+    def _ask(self, work: Callable[..., T], *arguments: Any) -> T:
+        result: T = self._pool.call(_call_with_task, work, cloudpickle.dumps(arguments))
+        return result
+
+
+def _load_residual(training: Training) -> Training:
+    """Return the training with its residual in memory, because a worker cannot reach this process's stores."""
+    residual = training.load_residual()
+    return replace(training, load_residual=load_nothing if residual is None else lambda: residual)
+
+
+def _initialize_worker(pickled_builder: bytes) -> None:
+    global _worker_task  # noqa: PLW0603 - the state of this worker
+    os.nice(_NICENESS)
+    keep_freed_memory()
+    _worker_task = pickle.loads(pickled_builder)()
+    prepare_worker()  # after the task has loaded its library
+    renew_default_generators()
+
+
+def _call_with_task(work: Callable[..., T], pickled_arguments: bytes) -> T:
+    return work(_worker_task, *pickle.loads(pickled_arguments))

@@ -1,0 +1,288 @@
+"""Simulated trainers. Only awake trainers are in memory. Several models are trained together if this is faster."""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from flobc.learning.task_api.calls import prefers_many
+from flobc.learning.task_api.task import Examples, TrainSettings
+from flobc.node.batched_training import Finish, TrainingEngine, train_jointly
+from flobc.node.chain_followers import Environment, Follower
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.local_update import Training
+from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTrainer
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.stores import ModelStore, Payload
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import Announcement, Join, UpdateHeader, decode_record
+from flobc.research.simulation.clock_skew import NodeClock
+from flobc.research.simulation.stragglers import Speeds
+
+R = TypeVar("R")
+
+MAX_BLOCK_FLOATS = 1 << 25
+"""Largest number of values in the trained models that are in memory at a time (128 MiB).
+
+Their updates need up to three times as much.
+"""
+MAX_PASS_FLOATS = 1 << 20
+"""Largest number of values in models that are trained together.
+
+With more values, a step would not fit into the processor's cache.
+"""
+MAX_PASS = 256
+FIRST_ENTROPY = bytes(8)
+"""What a simulated node draws at its first start. A later start draws its count, or the time, in as many bytes."""
+
+
+@dataclass(frozen=True)
+class _Waiting:
+    training: Training
+    due_ms: int
+    finish: Finish[Any]
+    done: Callable[[Any], None]
+    is_wanted: Callable[[], bool]
+
+
+@dataclass
+class _Gathering:
+    """The trainings of a group that have not begun. ``planned_ms``: when the group is examined next."""
+
+    waiting: list[_Waiting] = field(default_factory=list)
+    planned_ms: int = -1
+
+
+_Group = tuple[bytes, TrainSettings]
+
+
+class TrainingPool:
+    """Collects trainings that start from the same model, and computes them together when the first one is due.
+
+    Which trainings are computed together depends only on virtual time. So the result is the same with any number of
+    threads. Models that do not profit from joint training are trained separately on all threads. With a real-time
+    clock, each training starts at once. All methods run on the simulation's loop. ``training`` trains instead of
+    ``engine``.
+    """
+
+    def __init__(
+        self,
+        engine: LearningEngine,
+        clock: Scheduler,
+        *,
+        is_virtual: bool = True,
+        training: TrainingEngine | None = None,
+    ) -> None:
+        self._training = training or engine
+        self._is_virtual = is_virtual
+        self._engine = engine
+        self._clock = clock
+        self._groups: dict[_Group, _Gathering] = {}
+        size = max(1, engine.genesis.model.size)
+        self._pass_size = min(MAX_PASS, max(2, MAX_PASS_FLOATS // size))
+        self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // size)
+
+    def add(
+        self,
+        training: Training,
+        duration_ms: int,
+        finish: Finish[R],
+        done: Callable[[R | None], None],
+        is_wanted: Callable[[], bool],
+    ) -> None:
+        """Add a training. After ``duration_ms``, call ``done`` with its result, if ``is_wanted`` still returns True."""
+        if not self._is_virtual:
+            self._submit([_Waiting(training, self._clock.now_ms, finish, done, is_wanted)])
+            return
+        group = (training.model, training.settings)
+        item = _Waiting(training, self._clock.now_ms + duration_ms, finish, done, is_wanted)
+        gathering = self._groups.setdefault(group, _Gathering())
+        gathering.waiting.append(item)
+        if gathering.planned_ms < 0 or item.due_ms < gathering.planned_ms:
+            self._plan(group, item.due_ms)
+
+    def _plan(self, group: _Group, due_ms: int) -> None:
+        now_ms = self._clock.now_ms
+        self._groups[group].planned_ms = max(now_ms, due_ms)
+        self._clock.call_later(max(0, due_ms - now_ms), lambda: self._begin(group))
+
+    def _begin(self, group: _Group) -> None:
+        """Compute the trainings of a group that are due. They are computed in blocks to limit memory."""
+        gathering = self._groups.get(group)
+        now_ms = self._clock.now_ms
+        if gathering is None or gathering.planned_ms != now_ms:
+            return
+        waiting = [item for item in gathering.waiting if item.is_wanted()]
+        # a stable sort: trainings that are due at the same time keep their order
+        waiting.sort(key=lambda item: item.due_ms)
+        block: list[_Waiting] = []
+        if waiting and waiting[0].due_ms <= now_ms:
+            block = waiting[: self._block_size]
+            waiting = waiting[self._block_size :]
+        gathering.waiting = waiting
+        if waiting:
+            self._plan(group, waiting[0].due_ms)
+        else:
+            del self._groups[group]
+        # Group similar shards, because in one pass all models take as many steps as the longest.
+        block.sort(key=lambda item: len(item.training.shard))
+        together = self._pass_size if block and prefers_many(self._engine.task, block[0].training.shard) else 1
+        for start in range(0, len(block), together):
+            self._submit(block[start : start + together])
+
+    def _submit(self, items: list[_Waiting]) -> None:
+        trainings = [item.training for item in items]
+        finishes = [item.finish for item in items]
+        first_ms = min(item.due_ms for item in items)
+
+        def hand_out(results: list[Any]) -> None:
+            for item, result in zip(items, results, strict=True):
+                delay_ms = item.due_ms - self._clock.now_ms
+                self._clock.call_later(max(0, delay_ms), functools.partial(_give, item, result))
+
+        self._clock.submit(
+            "train",
+            lambda: train_jointly(self._training, trainings, finishes),
+            first_ms - self._clock.now_ms,
+            hand_out,
+        )
+
+
+def _give(item: _Waiting, result: Any) -> None:
+    if item.is_wanted():
+        item.done(result)
+
+
+@dataclass
+class Trainers:
+    """All trainers. Only awake trainers have a node. For every trainer, the last header that it signed is kept.
+
+    ``publish`` is called with a trainer's number and payload. ``ask_to_join`` is called with a trainer's number and its
+    request to join. ``build_join`` is called with a trainer's number. It returns the request to join, or None if the
+    trainer is in the genesis. ``announce`` is called with a trainer's number and its announcement.
+    """
+
+    learning: TrainerContext
+    identities: Sequence[Identity]
+    shards: Sequence[Examples]
+    wrap: WrapTrainer
+    clock: Scheduler
+    speeds: Speeds
+    pool: TrainingPool
+    publish: Callable[[int, Payload], None]
+    ask_to_join: Callable[[int, bytes], None]
+    announce: Callable[[int, Announcement], None]
+    build_join: Callable[[int], Join | None]
+    open_residuals: Callable[[int], ModelStore]
+
+    def __post_init__(self) -> None:
+        self._awake: dict[int, _Awake] = {}
+        self._signed: dict[int, UpdateHeader] = {}
+        self.starts: Counter[int] = Counter()
+        self.open_residuals = functools.cache(self.open_residuals)  # they last while a trainer sleeps
+
+    @property
+    def awake(self) -> int:
+        """The number of trainers that are awake."""
+        return len(self._awake)
+
+    def on_head(self, index: int, state: ChainState) -> None:
+        """Deliver a newer head to a trainer, and wake it if it sleeps."""
+        trainer = self._awake.get(index)
+        if trainer is None:
+            signed = [self._signed[index]] if index in self._signed else []
+            trainer = self._awake[index] = _Awake(self, index, state, signed)
+        elif trainer.state.height < state.height:
+            trainer.state = state
+        trainer.is_leaving = False
+        trainer.node.step()
+
+    def let_sleep(self, index: int) -> None:
+        """Stop a trainer when its current training ends."""
+        if index in self._awake:
+            self._awake[index].is_leaving = True
+            self.rest(index)
+
+    def rest(self, index: int) -> None:
+        """Stop a trainer if ``let_sleep`` was called for it and none of its trainings is running."""
+        trainer = self._awake.get(index)
+        if trainer is not None and trainer.is_leaving and not trainer.trainings:
+            self.stop(index)
+
+    def stop(self, index: int) -> None:
+        """Stop a trainer at once. The results of its running trainings are dropped."""
+        if index in self._awake:
+            self._awake.pop(index).clock.stop()
+
+    def has_diverged(self) -> bool:
+        """Return whether the newest update of every awake trainer is infinite or too large to encode."""
+        return bool(self._awake) and all(trainer.node.has_diverged for trainer in self._awake.values())
+
+    def have_spent_budgets(self) -> bool:
+        """Return whether the privacy budget of every awake trainer is spent."""
+        return bool(self._awake) and all(trainer.node.has_spent_budget for trainer in self._awake.values())
+
+    def remember(self, header: UpdateHeader) -> None:
+        """Record a header that a trainer signed before a restart."""
+        for index, identity in enumerate(self.identities):
+            if identity.public_key == header.trainer:
+                self._note(index, header)
+
+    def send(self, index: int, payload: Payload) -> None:
+        """Publish a signed payload and remember its header."""
+        self._note(index, payload.header)
+        self.publish(index, payload)
+
+    def _note(self, index: int, header: UpdateHeader) -> None:
+        last = self._signed.get(index)
+        if last is None or (header.base_height, header.k) > (last.base_height, last.k):
+            self._signed[index] = header
+
+
+class _Awake(Follower):
+    """A trainer that is awake. It knows the chain up to the newest head that has reached it."""
+
+    def __init__(self, trainers: Trainers, index: int, state: ChainState, signed: list[UpdateHeader]) -> None:
+        self.state = state
+        self.clock = NodeClock(trainers.clock, lambda: None)
+        self.trainings = 0
+        self.is_leaving = False
+        self._trainers = trainers
+        self._index = index
+        identity = trainers.identities[index]
+        shard = trainers.shards[index]
+        member = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.open_residuals(index))
+        # A trainer that crashed has a new masking key, but a resumed run must repeat its round with the old one.
+        environment = Environment(self, self.clock, trainers.speeds.durations, trainers.starts[index].to_bytes(8))
+        trainers.starts[index] += 1
+        send = functools.partial(trainers.send, index)
+        self.node = TrainerNode(
+            environment, trainers.learning, trainers.wrap(member, trainers.learning), send, joint=self.train
+        )
+
+    def publish(self, record: bytes) -> bool:
+        """Send a Join or an announcement. Return False, because this does not change the trainer's state yet."""
+        request = decode_record(record)
+        if isinstance(request, Announcement):
+            self._trainers.announce(self._index, request)
+        else:
+            self._trainers.ask_to_join(self._index, record)
+        return False
+
+    def train(self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
+        """Add a training to the pool of all trainers. Its duration is drawn for this training."""
+        self.trainings += 1
+
+        def give(result: R | None) -> None:
+            self.trainings -= 1
+            done(result)
+            if self.clock.is_running:
+                self.node.step()
+                self._trainers.rest(self._index)
+
+        duration_ms = self._trainers.speeds.draw_training_ms(self._index, training.seed)
+        self._trainers.pool.add(training, duration_ms, finish, give, lambda: self.clock.is_running)

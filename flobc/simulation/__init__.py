@@ -1,1 +1,0 @@
-"""All nodes of a chain in one process: real runs, simulations and experiments."""

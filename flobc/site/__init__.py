@@ -1,1 +1,0 @@
-"""A site's files, through which the site's program and the commands of its users talk."""

@@ -1,0 +1,90 @@
+"""Give a run on several parties' data the results page of a study, from the same code."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from flobc.analysis.delivered_model import choose_height
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.disclosure import FEWEST_PERSONS, protect_encoding
+from flobc.learning.data.loader import TableRows
+from flobc.learning.data.table_encoding import read_encoding
+from flobc.model_export.export import read_model
+from flobc.research.simulation.run_result import RunResult
+from flobc.studies.page.results_page import FILES
+from flobc.studies.results.disclosure import release
+from flobc.studies.results.measuring import SiteData, read_origin
+from flobc.studies.results.methods import describe_inputs, describe_split, describe_task, describe_training
+from flobc.studies.results.results import Results, SiteResult
+
+MOST_SITES = 50
+"""Table 1 has a column for each site. More groups than this are rather persons or devices."""
+_UNSIGNED = "One process measured all sites, so no site has signed these figures."
+
+
+def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
+    """Return the results of the model that a study would deliver, as each site would release them.
+
+    **Raises** UsageError if the data has no sites or too many; NotFoundError if that model was deleted.
+    """
+    splits = run.splits
+    if splits is None or splits.groups is None or splits.test_groups is None:
+        raise UsageError("The task does not name the site of each training and test example.")
+    names = np.union1d(splits.groups, splits.test_groups).tolist()
+    if len(names) > MOST_SITES:
+        raise UsageError(f"The data has {len(names)} sites, but a page holds at most {MOST_SITES}.")
+    task = run.prepared.task
+    reader = run.open_chain()
+    height = choose_height(reader)
+    vector = read_model(reader, height)
+    encoding, origin = read_origin(task)
+    table = origin if isinstance(origin, TableRows) else None
+    exact = None if table is None else read_encoding(encoding, "The task")
+    training, remarks = describe_training(reader, run.site_nodes, height)
+    methods = (
+        *describe_task(reader.genesis),
+        *describe_inputs(exact),
+        *describe_split(reader.genesis, exact),
+        *training,
+    )
+    schema, notes = _derive_schema(encoding, table)
+    sites = []
+    for name in names:
+        data = SiteData(splits, encoding, origin, name)
+        figures = data.measure(
+            task, vector, "test", FEWEST_PERSONS, run.vectors_alone.get(name) if with_alone else None
+        )
+        released = release(figures, FEWEST_PERSONS, schema)
+        is_external = not (figures.flow.train or figures.flow.validation)
+        sites.append(SiteResult(name, released, is_external=is_external, remarks=remarks.get(name, ())))
+    if table is not None and table.groups is not None:
+        sites += [SiteResult(name, None, "no eligible patient") for name in np.setdiff1d(table.groups, names).tolist()]
+    if "start_from=" in reader.genesis.task:
+        notes.append("If the earlier model was trained on these test patients, the figures are too good.")
+    provenance = (("chain", run.state.chain.hex()), ("model", f"height {height}"), ("signatures", _UNSIGNED))
+    return Results(title, "", "training", tuple(sites), methods, tuple(notes), provenance)
+
+
+def _derive_schema(encoding: Mapping[str, Any], table: TableRows | None) -> tuple[bytes, list[str]]:
+    """Return the schema that a study would publish, and a note if it lacks columns. A run's own names rare values."""
+    if table is None:
+        return b"", []
+    exact = read_encoding(encoding, "The task")
+    try:
+        public, _ = protect_encoding(exact, table.whole.select(np.concatenate(table.parts).tolist()))
+    except DataError:
+        return b"", ["Table 1 names no columns and classes, because too few patients share them."]
+    hidden = ", ".join(name for name in exact.inputs if name not in public.inputs)
+    notes = [f"Table 1 lacks these columns, in which too few patients differ: {hidden}."] if hidden else []
+    return json.dumps(public.to_json()).encode(), notes
+
+
+def remove_results(root: Path) -> None:
+    """Remove the page and the tables of an earlier model from a run's directory."""
+    for name in FILES:
+        (root / name).unlink(missing_ok=True)

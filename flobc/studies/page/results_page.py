@@ -1,0 +1,112 @@
+"""Render a study's results as one self-contained page with its tables as CSV, and check such files (RESULTS-13).
+
+This module can be imported without the extra ``results``, so that ``flobc verify`` can say what it could not check.
+"""
+
+from __future__ import annotations
+
+import base64
+from importlib.resources import files
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.errors import DataError, MissingExtraError
+from flobc.extras import require_extras
+from flobc.model_export.folder import PAGE
+from flobc.protocol.versions import FORMATS
+from flobc.studies.page.earlier_wording import restore_wording
+from flobc.studies.results.results import Results, SiteResult
+
+__all__ = [
+    "FILES",
+    "PAGE",
+    "TABLES",
+    "Results",
+    "SiteResult",
+    "check_results",
+    "render_results",
+    "summarise_results",
+    "write_page",
+]
+
+TABLES = "tables"
+_SHEETS = ("flow", "table1", "performance", "heterogeneity", "calibration", "constant", "alone", "sites")
+FILES = (PAGE, *(f"{TABLES}/{name}.csv" for name in _SHEETS))
+"""All files that results may have."""
+
+
+def render_results(results: Results, version: int = FORMATS["flobc-results"]) -> dict[str, bytes]:
+    """Return ``results.html`` and ``tables/*.csv`` by their paths. Equal results give equal bytes.
+
+    ``version`` is that of the format, which decides the wording. **Raises** MissingExtraError.
+    """
+    require_extras("results")
+    import jinja2  # noqa: PLC0415 - see the module's docstring
+
+    from flobc.studies.page.results_plots import MOST_PANELS, draw_plots  # noqa: PLC0415
+    from flobc.studies.results.summary import CHANCE, PerformanceSummary, show_interval  # noqa: PLC0415
+    from flobc.studies.results.tables import build_tables, capitalise  # noqa: PLC0415
+
+    summary = PerformanceSummary(results)
+    tables = build_tables(summary)
+    plots = draw_plots(summary) if summary.measured else {}
+    environment = jinja2.Environment(autoescape=True, undefined=jinja2.StrictUndefined, trim_blocks=True)
+    environment.filters |= {"interval": show_interval, "capitalise": capitalise}
+    page = environment.from_string(files(__package__).joinpath("results.html.jinja").read_text("utf-8")).render(
+        results=results,
+        summary=summary,
+        tables=tables,
+        has_chance=summary.main in CHANCE,
+        plots={name: base64.b64encode(restore_wording(plot, version)).decode() for name, plot in plots.items()},
+        most_panels=MOST_PANELS,
+    )
+    sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
+    contents = {PAGE: page.encode(errors="replace"), **sheets}
+    return {name: restore_wording(content, version) for name, content in contents.items()}
+
+
+def write_page(results: Results, folder: Path) -> None:
+    """Write the page and its tables. **Raises** MissingExtraError, OSError."""
+    for name, content in render_results(results).items():
+        write_atomically(folder / name, [content], flush=False)
+
+
+def summarise_results(results: Results) -> list[tuple[str, str]]:
+    """Return the page's first sentences for a terminal, under different titles. **Raises** MissingExtraError."""
+    require_extras("results")
+    from flobc.studies.results.summary import PerformanceSummary  # noqa: PLC0415 - see the module's docstring
+
+    summary = PerformanceSummary(results)
+    lines = list(zip(("result", "external"), summary.list_headlines(), strict=False))
+    cautions = " ".join(summary.list_cautions())
+    return [*lines, ("caution", cautions)] if cautions else lines
+
+
+def check_results(results: Results, folder: Path, version: int = FORMATS["flobc-results"]) -> list[str]:
+    """Check that the page and the tables in a folder are those of these results. Return what could not be checked.
+
+    ``version`` is that of the folder's format, which decides the wording.
+
+    **Raises** DataError if a file is missing or differs, or if there is a further table.
+    """
+    try:
+        expected = render_results(results, version)
+    except MissingExtraError as error:
+        return [f"{PAGE} and its tables were not compared with the reports. {error}"]
+    for name, content in expected.items():
+        _require_content(folder / name, content)
+    for path in sorted((folder / TABLES).glob("[!.]*.csv")):
+        if f"{TABLES}/{path.name}" not in expected:
+            raise DataError(f"{path} does not follow from the sites' figures; move it out of the folder.")
+    return []
+
+
+def _require_content(path: Path, content: bytes) -> None:
+    if not path.is_file():
+        raise DataError(f"{path} is missing; export the study again.")
+    try:
+        is_equal = path.stat().st_size == len(content) and path.read_bytes() == content
+    except OSError as error:
+        raise DataError(f"Cannot read {path} ({error.strerror}); check its permissions.") from error
+    if not is_equal:
+        raise DataError(f"{path} differs from what the sites' figures give; export the study again.")

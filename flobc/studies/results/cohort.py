@@ -1,0 +1,186 @@
+"""Count and describe the patients of a site: their flow, and table 1 (RESULTS-3, RESULTS-6)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import floor, log10
+from typing import Literal
+
+import numpy as np
+
+from flobc.learning.data.column_encoding import Column, Numbers, normalise, read_numbers
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
+from flobc.learning.data.loader import TableRows
+from flobc.learning.data.site_results import RepeatedExamples
+from flobc.learning.data.table_encoding import TableEncoding
+from flobc.learning.task_api.task import Examples, Indices
+from flobc.studies.results.figures import (
+    MOST_CELLS,
+    MOST_CLASSES,
+    MOST_COLUMNS,
+    Cell,
+    Characteristic,
+    Flow,
+    Moments,
+    shorten_name,
+)
+
+_DIGITS = 3
+"""Significant digits of a standard deviation, as in "54.3 (12.1)". The mean gets as many decimals."""
+_MOST_DECIMALS = 45
+"""The smallest float32 has so many."""
+_ONE_DOMINATES = 0.5
+_FEW_DOMINATE = 0.9
+"""The usual dominance rule: the share of a sum of squares that one patient, or the outermost few, may have."""
+_FEW_VALUES = 4
+"""A total, a mean and a variance determine the counts of three values, and often of four, because counts are whole."""
+
+
+@dataclass(frozen=True, eq=False)
+class Cohort:
+    """The patient of each example for training, validation and test, and the numbers of excluded patients.
+
+    For a table, ``first_rows`` has the first row of each patient.
+    """
+
+    persons: tuple[Indices, ...]
+    ineligible: int = 0
+    without_outcome: int = 0
+    first_rows: Table | None = None
+
+    def count_flow(self) -> Flow:
+        """Return the exact flow of patients."""
+        train, validation, test = self.persons
+        everyone = np.concatenate(self.persons)
+        return Flow(
+            patients=count_persons(everyone),
+            train=count_persons(train),
+            validation=count_persons(validation),
+            test=count_persons(test),
+            ineligible=self.ineligible,
+            without_outcome=self.without_outcome,
+            has_repeated_rows=count_persons(everyone) < len(everyone),
+            has_shared_patients=bool(np.isin(test, np.concatenate([train, validation])).any()),
+        )
+
+
+def count_persons(persons: Indices) -> int:
+    """Return the number of different persons."""
+    return len(np.unique(persons))
+
+
+def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None) -> Cohort:
+    """Return the cohort of a table, or of its rows that belong to ``site``."""
+    is_own = np.ones(len(rows.whole), dtype=bool) if site is None else np.asarray(rows.groups == site)
+    parts = [part[is_own[part]] for part in rows.parts]
+    used = np.sort(np.concatenate(parts))
+    persons = identify_persons(rows.whole, Persons(rows.whole.select(used.tolist()), encoding).column)
+    eligible = count_persons(persons[rows.eligible[is_own[rows.eligible]]])
+    firsts = used[np.unique(persons[used], return_index=True)[1]]
+    return Cohort(
+        tuple(persons[part] for part in parts),
+        ineligible=count_persons(persons[is_own]) - eligible,
+        without_outcome=eligible - len(firsts),
+        first_rows=rows.whole.select(firsts.tolist()),
+    )
+
+
+def find_example_cohort(parts: Sequence[Examples], chosen: Sequence[Indices]) -> Cohort:
+    """Return the cohort of the ``chosen`` examples of each part. Each example is a patient, unless it is a copy."""
+    persons = []
+    start = 0
+    for part, rows in zip(parts, chosen, strict=True):
+        is_repeated = isinstance(part, RepeatedExamples)
+        own = np.unique(np.asarray(part.features)[rows], axis=0, return_inverse=True)[1] if is_repeated else rows
+        persons.append(start + own)
+        start += len(part)
+    return Cohort(tuple(persons))
+
+
+def describe_columns(table: Table, encoding: TableEncoding, min_patients: int) -> tuple[list[Characteristic], int]:
+    """Describe the model's inputs in a table with one row per patient. Also return how many did not fit."""
+    inputs = list({column.name: column for column in encoding.columns if column.width}.values())
+    described = [describe_column(column, table, min_patients) for column in inputs[:MOST_COLUMNS]]
+    fitting = int((np.cumsum([len(column.cells) for column in described]) <= MOST_CELLS).sum())
+    return described[:fitting], len(inputs) - fitting
+
+
+def describe_column(column: Column, table: Table, min_patients: int) -> Characteristic:
+    """Describe one column of a table with one row per patient. **Raises** DataError if a cell does not fit it."""
+    if column.kind != "category":
+        kind: Literal["number", "date"] = "date" if column.kind == "date" else "number"
+        return describe_numbers(column.name, read_numbers(column, table), min_patients, kind)
+    counts = Counter(map(normalise, table.columns[column.name]))
+    missing = Cell(role="missing", count=counts.pop("", 0))
+    values = dict.fromkeys(filter(None, column.values[:MOST_CLASSES]))
+    named = [Cell(name=shorten_name(value), count=counts.pop(value, 0)) for value in values]
+    cells = (*named, Cell(role="other", count=counts.total()), missing)
+    return Characteristic(name=shorten_name(column.name), kind="category", cells=cells)
+
+
+def describe_classes(name: str, classes: Sequence[str], labels: Indices, persons: Indices) -> Characteristic | None:
+    """Describe an outcome, or return None if it has too many classes for a table. **Shapes**: (N,) each."""
+    if len(classes) > MOST_CLASSES:
+        return None
+    counts = count_classes(labels, persons, len(classes))
+    cells = tuple(Cell(name=shorten_name(each), count=count) for each, count in zip(classes, counts, strict=True))
+    return Characteristic(name=shorten_name(name), kind="category", cells=cells)
+
+
+def count_classes(labels: Indices, persons: Indices, classes: int) -> list[int]:
+    """Return the patients in each class. A patient's highest class counts, so one event in any row is an event."""
+    highest = np.full(persons.max() + 1, -1)
+    np.maximum.at(highest, persons, labels.astype(np.int64))
+    return [int(count) for count in np.bincount(highest[highest >= 0], minlength=classes)]
+
+
+def describe_numbers(
+    name: str, numbers: Numbers, min_patients: int, kind: Literal["number", "date"] = "number"
+) -> Characteristic:
+    """Describe one number of each patient. NaN is a missing one. **Shapes**: (P,)."""
+    known = numbers[np.isfinite(numbers)]
+    missing = len(numbers) - len(known)
+    cells = (Cell(role="known", count=len(known)), Cell(role="missing", count=missing))
+    moments = _compute_moments(known, missing, min_patients)
+    return Characteristic(name=shorten_name(name), kind=kind, cells=cells, moments=moments)
+
+
+def limit_outliers(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
+    """Return the numbers, winsorised if single patients would show in their variance; NaN if the patients are too few.
+
+    **Shapes**: (N,) each.
+    """
+    cut = winsorise(numbers, persons, min_patients)
+    if np.isnan(cut).all():
+        return cut
+    squares = np.bincount(persons, (numbers - numbers.mean()) ** 2)
+    is_dominated = squares.max() > _ONE_DOMINATES * squares.sum() or cut.var() < (1 - _FEW_DOMINATE) * numbers.var()
+    return cut if is_dominated else numbers
+
+
+def shows_few_patients(numbers: Numbers, persons: Indices, min_patients: int) -> bool:
+    """Return whether a mean and a variance would give away a small count, as those of a rare flag do."""
+    values = np.unique(numbers)
+    if not 1 < len(values) <= _FEW_VALUES:  # equal values may be those of winsorising, and so an order statistic
+        return len(values) <= 1
+    return any(count_persons(persons[numbers == value]) < min_patients for value in values)
+
+
+def _compute_moments(known: Numbers, missing: int, min_patients: int) -> Moments | None:
+    persons = np.arange(len(known))
+    numbers = limit_outliers(known, persons, min_patients)
+    if shows_few_patients(numbers, persons, min_patients) or not (deviation := float(numbers.std(ddof=1))):
+        return None
+    decimals = min(_MOST_DECIMALS, _DIGITS - 1 - floor(log10(deviation)))
+    if 0 < missing < min_patients:  # a precise mean of whole numbers would give its hidden denominator away
+        step = float(np.diff(np.unique(numbers)).min())
+        decimals = min(decimals, floor(log10(len(known) + missing - min_patients) - log10(step)))
+    return Moments(
+        mean=round(float(numbers.mean()), decimals),
+        deviation=round(deviation, decimals),
+        decimals=decimals,
+        is_winsorised=not np.array_equal(numbers, known),
+    )

@@ -1,0 +1,208 @@
+"""Estimate metrics with standard errors that allow for several rows of one patient (RESULTS-8).
+
+**Theory of operation.** Each function returns a :class:`Statistic`: a value, and the influence of each row on it. The
+variance is the sum of the squared influences of the patients (the sandwich estimator). The influences of a difference
+are the differences of the influences, so two models on the same rows get a paired interval in the same way.
+
+All arrays have the shape (N,). A statistic that the rows do not define has the value NaN.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+from scipy import optimize, special
+
+from flobc.learning.task_api.task import Indices
+from flobc.studies.results.figures import LARGEST, Estimate
+
+Array = npt.NDArray[Any]
+
+_STEEPEST = 20.0
+"""A log hazard ratio per standard deviation beyond this means that the risks order the events perfectly."""
+
+
+@dataclass(frozen=True, eq=False)
+class Statistic:
+    """A value, and how much each row moves it."""
+
+    value: float
+    influence: Array
+
+    def __sub__(self, other: Statistic) -> Statistic:
+        return Statistic(self.value - other.value, self.influence - other.influence)
+
+    def estimate(self, persons: Indices) -> Estimate | None:
+        """Return the value with its standard error, or None if it is undefined."""
+        sums = np.bincount(np.unique(persons, return_inverse=True)[1], self.influence)
+        if len(sums) < 2:
+            return None
+        return build_estimate(self.value, math.sqrt(len(sums) * sums.var(ddof=1)), len(sums) - 1)
+
+
+def build_estimate(value: float, error: float, degrees: int) -> Estimate | None:
+    """Return a rounded estimate, or None if it is not finite."""
+    if not (abs(value) <= LARGEST and error <= LARGEST):
+        return None
+    return Estimate(value=round_figure(value), error=round_figure(error), degrees=max(1, degrees))
+
+
+def round_figure(value: float) -> float:
+    """Keep six digits. Pooling needs no more, and further ones would only tell about single rows."""
+    return float(f"{value:.6g}")
+
+
+def _undefined(like: Array) -> Statistic:
+    return Statistic(math.nan, np.zeros(len(like)))
+
+
+def compute_mean(values: Array) -> Statistic:
+    """Return the mean."""
+    return Statistic(float(values.mean()), (values - values.mean()) / len(values))
+
+
+def compute_ratio(above: Array, below: Array) -> Statistic:
+    """Return the ratio of two sums. A row's influence is the change without it (the jackknife)."""
+    if not (below.sum() > below).all():
+        return _undefined(above)
+    ratio = float(above.sum() / below.sum())
+    return Statistic(ratio, (above - ratio * below) / (below.sum() - below) * (1 - 1 / len(below)))
+
+
+def compute_r2(predicted: Array, observed: Array) -> Statistic:
+    """Return the share of the variance that the predictions explain."""
+    unexplained = compute_ratio((observed - predicted) ** 2, (observed - observed.mean()) ** 2)
+    return Statistic(1 - unexplained.value, -unexplained.influence)
+
+
+def _count_below(others: Array, values: Array) -> Array:
+    """Return how many of ``others`` are below each value. Equal ones count half."""
+    ordered = np.sort(others)
+    return (np.searchsorted(ordered, values, "left") + np.searchsorted(ordered, values, "right")) / 2
+
+
+def compute_auc(scores: Array, is_event: Array) -> Statistic:
+    """Return the area under the ROC curve. **Source**: DeLong et al. 1988; for clusters, Obuchowski 1997."""
+    cases = scores[is_event]
+    controls = scores[~is_event]
+    if min(len(cases), len(controls)) < 2:
+        return _undefined(scores)
+    placements = np.empty(len(scores))
+    placements[is_event] = _count_below(controls, cases) / len(controls)
+    placements[~is_event] = 1 - _count_below(cases, controls) / len(cases)
+    value = float(placements[is_event].mean())
+    sizes = np.where(is_event, len(cases), len(controls))
+    # DeLong corrects each class for its size, which replaces the correction of Statistic.estimate.
+    return Statistic(value, (placements - value) * np.sqrt((1 - 1 / len(scores)) / (sizes * (sizes - 1))))
+
+
+def compute_concordance(risks: Array, times: Array, is_event: Array) -> Statistic:
+    """Return Harrell's C. **Source**: the infinitesimal jackknife of ``concordance`` in the R package survival."""
+    order = np.lexsort((~is_event, times))
+    ordered = risks[order]
+    right = np.zeros(len(risks))
+    pairs = np.zeros(len(risks))
+    moments, ties = np.unique(times[is_event], return_counts=True)
+    for start, count in zip(np.searchsorted(times[order], moments), ties, strict=True):
+        now = slice(start, start + count)
+        later = slice(start + count, None)
+        for row in range(now.start, now.stop):
+            wins = (1 + np.sign(ordered[row] - ordered[later])) / 2
+            right[row] += wins.sum()
+            right[later] += wins
+        pairs[now] += len(risks) - later.start
+        pairs[later] += count
+    if not pairs.any():
+        return _undefined(risks)
+    value = float(right.sum() / pairs.sum())
+    return Statistic(value, (2 * (right - value * pairs) / pairs.sum())[np.argsort(order)])
+
+
+def _find_slope_influence(inputs: Array, residuals: Array, weights: Array) -> Array:
+    """Return the influences on a regression's slope. **Source**: HC3 of MacKinnon and White 1985."""
+    centred = inputs - weights @ inputs / weights.sum()
+    information = weights @ centred**2
+    leverage = weights * (1 / weights.sum() + centred**2 / information)
+    return np.asarray(centred * residuals / information / (1 - leverage) * (1 - 1 / len(inputs)))
+
+
+def compute_linear_slope(predicted: Array, observed: Array) -> Statistic:
+    """Return the slope of the regression of the outcome on the prediction."""
+    if not np.ptp(predicted):
+        return _undefined(predicted)
+    centred = predicted - predicted.mean()
+    slope = float(centred @ observed / (centred @ centred))
+    residuals = observed - observed.mean() - slope * centred
+    return Statistic(slope, _find_slope_influence(predicted, residuals, np.ones(len(predicted))))
+
+
+def compute_logistic_slope(logits: Array, is_event: Array) -> Statistic:
+    """Return the slope of the logistic regression of the outcome on the logit. **Source**: Cox 1958."""
+    cases = logits[is_event]
+    controls = logits[~is_event]
+    if not (len(cases) and len(controls) and cases.min() < controls.max() and controls.min() < cases.max()):
+        return _undefined(logits)  # without overlap, the slope is infinite
+    design = np.stack([np.ones(len(logits)), (logits - logits.mean()) / logits.std()])  # (2, N)
+
+    def compute_score(coefficients: Array) -> tuple[Array, Array]:
+        risks = special.expit(coefficients @ design)
+        return design @ (risks - is_event), (design * risks * (1 - risks)) @ design.T
+
+    fit = optimize.root(compute_score, np.zeros(2), jac=True, method="lm")
+    if not fit.success:
+        return _undefined(logits)
+    fitted = special.expit(fit.x @ design)
+    influence = _find_slope_influence(logits, is_event - fitted, fitted * (1 - fitted))
+    return Statistic(float(fit.x[1] / logits.std()), influence)
+
+
+class _RiskSets:
+    """Sums over the rows that are at risk at a time, and over the events up to it. Ties are treated as by Breslow."""
+
+    def __init__(self, times: Array, is_event: Array) -> None:
+        self._ranks = np.unique(times, return_inverse=True)[1]
+        self._is_event = is_event
+
+    def sum_at_risk(self, values: Array) -> Array:
+        return np.bincount(self._ranks, values)[::-1].cumsum()[::-1][self._ranks]
+
+    def sum_events(self, values: Array) -> Array:
+        return np.bincount(self._ranks, np.where(self._is_event, values, 0)).cumsum()[self._ranks]
+
+
+def compute_expected_events(risks: Array, times: Array, is_event: Array) -> Array:
+    """Return each row's cumulative hazard, with a baseline hazard from these rows. **Source**: Breslow 1972."""
+    sets = _RiskSets(times, is_event)
+    hazards = special.softmax(risks)
+    return np.asarray(hazards * sets.sum_events(1 / sets.sum_at_risk(hazards)))
+
+
+def compute_cox_slope(risks: Array, times: Array, is_event: Array) -> Statistic:
+    """Return the slope of Cox's regression on the risk. **Source**: van Houwelingen 2000; Lin and Wei 1989."""
+    if not np.ptp(risks):
+        return _undefined(risks)
+    sets = _RiskSets(times, is_event)
+    inputs = (risks - risks.mean()) / risks.std()
+
+    def average(values: Array, slope: float) -> Array:
+        hazards = special.softmax(slope * inputs) + np.finfo(float).tiny
+        return np.asarray(sets.sum_at_risk(hazards * values) / sets.sum_at_risk(hazards))
+
+    def compute_score(slope: float) -> float:
+        return float((inputs - average(inputs, slope))[is_event].sum())
+
+    if not compute_score(-_STEEPEST) > 0 > compute_score(_STEEPEST):
+        return _undefined(risks)
+    slope = optimize.brentq(compute_score, -_STEEPEST, _STEEPEST)
+    means = average(inputs, slope)
+    variances = is_event * (average(inputs**2, slope) - means**2)
+    hazards = special.softmax(slope * inputs)
+    first, second, third = (hazards * sets.sum_events(means**power / sets.sum_at_risk(hazards)) for power in range(3))
+    residuals = is_event * (inputs - means) - (inputs * first - second)
+    # As in HC3, a row's own part of the information is left out. Otherwise small sites get too narrow intervals.
+    information = variances.sum() - (inputs**2 * first - 2 * inputs * second + third)
+    return Statistic(float(slope / risks.std()), residuals / information / risks.std())

@@ -1,0 +1,231 @@
+"""Measure a site's figures. Their counts are exact, so they must pass ``disclosure.release``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Protocol, runtime_checkable
+
+import numpy as np
+
+from flobc.errors import DataError
+from flobc.learning.data.chats import CHATS
+from flobc.learning.data.column_encoding import Column
+from flobc.learning.data.loader import TableRows, build_data_options, load_own
+from flobc.learning.data.site_results import train_alone
+from flobc.learning.data.table_encoding import read_encoding
+from flobc.learning.data.task_uri import TaskUri, list_classes, resolve
+from flobc.learning.task_api.calls import get_chain_metric
+from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability
+from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector, concatenate
+from flobc.protocol.genesis import ModelSpec
+from flobc.studies.results.cohort import (
+    Cohort,
+    count_classes,
+    count_persons,
+    describe_classes,
+    describe_column,
+    describe_columns,
+    describe_numbers,
+    find_example_cohort,
+    find_table_cohort,
+)
+from flobc.studies.results.disclosure import SURVIVAL_CLASSES, UNNAMED_OUTCOME
+from flobc.studies.results.figures import Characteristic, Performance, Rows, SiteFigures, Withheld, shorten_name
+
+_CHEAP_WEIGHTS = 20_000
+"""The default model of a table with up to some hundred inputs has fewer, and trains alone in seconds."""
+_USUAL_METRICS = ("accuracy", "roc_auc", "r2", "concordance_index")
+"""The figures of the outcome's kind supersede a chain's metric with one of these names."""
+
+Origin = TableRows | tuple[Indices, ...]
+"""Whose the examples are: their table, or the persons of each part. If it is empty, each example is a person."""
+
+
+@dataclass(frozen=True, eq=False)
+class Alone:
+    """How a site trains by itself for comparison: from the model ``first``, (D,), with the settings of each round."""
+
+    first: Vector
+    rounds: Sequence[TrainSettings]
+
+
+@runtime_checkable
+class _TaskWithoutCode(Protocol):
+    def get_encoding(self) -> Mapping[str, Any]: ...
+
+    def read_rows(self) -> TableRows | None: ...
+
+
+@runtime_checkable
+class _TaskWithPersons(Protocol):
+    def get_persons(self) -> tuple[Indices, ...]: ...
+
+
+def is_cheap_alone(model: ModelSpec) -> bool:
+    """Return whether a site also trains alone without being asked. Convolutions are slow even with few weights."""
+    is_dense = all(len(tensor.shape) <= 2 for tensor in model.tensors)
+    weights = sum(int(np.prod(tensor.shape)) for tensor in model.tensors if tensor.dtype != "uint8")
+    return is_dense and weights <= _CHEAP_WEIGHTS
+
+
+def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteFigures:
+    """Return the flow and table 1 of a data set without code. This loads no model. **Raises** DataError."""
+    data_options = replace(build_data_options(options, directory), is_partial=True)
+    data = load_own(resolve(options.path, directory), data_options)
+    return SiteData(data.splits, data.encoding, data.rows or data.persons).describe("all", min_patients)
+
+
+def measure_site(
+    task: Task, splits: Splits, vector: Vector | None, *, rows: Rows, min_patients: int, alone: Alone | None = None
+) -> SiteFigures:
+    """Return the flow, table 1, and the performance of the model ``vector``, of shape (D,), on ``rows``.
+
+    ``splits`` is what ``task.load`` returned. The site trains ``alone`` only if it has test rows to compare on, and
+    ``rows`` are those. **Raises** DataError if the data has changed since then, or does not fit the model.
+    """
+    data = SiteData(splits, *read_origin(task))
+    train, validation, test = data.parts
+    own = None
+    if alone is not None and vector is not None and rows == "test" and len(train) and len(test):
+        own = train_alone(task, alone.first, train, validation, alone.rounds)
+    return data.measure(task, vector, rows, min_patients, own)
+
+
+def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
+    """Return the encoding and the origin of the data of a task without code. For other tasks, both are empty."""
+    if not isinstance(task, _TaskWithoutCode):
+        return {}, ()
+    return task.get_encoding(), task.get_persons() if isinstance(task, _TaskWithPersons) else task.read_rows() or ()
+
+
+class SiteData:
+    """The examples and patients of a data set, or of its group ``site``. **Raises** DataError if they disagree."""
+
+    def __init__(self, splits: Splits, encoding: Mapping[str, Any], origin: Origin, site: str | None = None) -> None:
+        parts = (splits.train, splits.validation, splits.test)
+        chosen = [np.arange(len(part)) for part in parts]
+        self.parts: Sequence[Examples] = parts
+        if site is not None:
+            groups = (splits.groups, splits.validation_groups, splits.test_groups)
+            chosen = [np.flatnonzero(names == site) for names in groups]
+            self.parts = [part[rows] for part, rows in zip(parts, chosen, strict=True)]
+        self._encoding = encoding
+        self._cohort: Cohort
+        if isinstance(origin, TableRows):
+            self._cohort = find_table_cohort(origin, read_encoding(encoding, "The task"), site)
+        elif origin:
+            self._cohort = Cohort(tuple(persons[rows] for persons, rows in zip(origin, chosen, strict=True)))
+        else:
+            self._cohort = find_example_cohort(parts, chosen)
+        if list(map(len, self._cohort.persons)) != list(map(len, self.parts)):
+            raise DataError("The table has changed since it was loaded, so its patients cannot be counted.")
+
+    def describe(self, rows: Rows, min_patients: int) -> SiteFigures:
+        """Return the flow, and as much of table 1 as the encoding explains."""
+        table = self._cohort.first_rows
+        name = self._encoding.get("label", {}).get("name", UNNAMED_OUTCOME)
+        outcome = None
+        if classes := list_classes(self._encoding):
+            labels = np.concatenate([part.labels for part in self.parts])
+            persons = np.concatenate(self._cohort.persons)
+            outcome = describe_classes(name, classes, labels, persons) if labels.ndim == 1 else None
+        elif table is not None:
+            outcome = describe_column(Column(name, "number"), table, min_patients)
+        columns: list[Characteristic] = []
+        omitted = 0
+        if table is not None:
+            columns, omitted = describe_columns(table, read_encoding(self._encoding, "The task"), min_patients)
+        return SiteFigures(
+            rows=rows,
+            min_patients=min_patients,
+            flow=self._cohort.count_flow(),
+            outcome=outcome,
+            columns=tuple(columns),
+            omitted_columns=omitted,
+        )
+
+    def measure(
+        self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
+    ) -> SiteFigures:
+        """Like :func:`measure_site`, but ``alone`` is the model that the site has trained by itself."""
+        fields = dict(self.describe(rows, min_patients))
+        if not self._encoding:
+            model = task.initial_vector(0) if vector is None else vector
+            fields["outcome"] = self._describe_outcome(task, model, min_patients)
+        if vector is not None:
+            found = self._measure_performance(task, vector, rows, min_patients, alone)
+            fields["withheld" if isinstance(found, str) else "performance"] = found
+        return SiteFigures(**fields)
+
+    def count_sample(self, task: Task, vector: Vector, rows: Indices) -> tuple[int, tuple[int, ...]]:
+        """Return the patients in these validation rows, and those of each class, if any. **Shapes**: (D,), (N,)."""
+        sample = self.parts[1][rows]
+        persons = self._cohort.persons[1][rows]
+        labels = sample.labels if list_classes(self._encoding) else None
+        if not self._encoding and (outcomes := self._predict(task, vector, [sample])) and outcomes.kind != "number":
+            labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
+        classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []
+        return count_persons(persons), tuple(filter(None, classes))
+
+    def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
+        """Only a task's predictions say what its labels mean."""
+        if (outcomes := self._predict(task, vector, self.parts)) is None:
+            return None
+        persons = np.concatenate(self._cohort.persons)
+        if outcomes.kind == "survival":
+            return describe_classes(UNNAMED_OUTCOME, SURVIVAL_CLASSES, outcomes.observed[:, 1], persons)
+        if outcomes.kind == "number":
+            firsts = np.unique(persons, return_index=True)[1]
+            return describe_numbers(UNNAMED_OUTCOME, outcomes.observed[firsts], min_patients)
+        classes = [str(number) for number in range(outcomes.predicted.shape[1])]
+        return describe_classes(UNNAMED_OUTCOME, classes, outcomes.observed, persons)
+
+    def _predict(self, task: Task, vector: Vector, parts: Sequence[Examples]) -> Outcomes | None:
+        """Return the predictions for all parts, with numbers in the outcome's own unit."""
+        found: list[Outcomes] = []
+        for part in filter(len, reversed(parts)):  # the smallest first, because it may show that there are none
+            if not has_capability(task, PredictingTask) or (outcomes := task.predict_outcomes(vector, part)) is None:
+                return None
+            found.insert(0, outcomes)
+        if not found:
+            return None
+        kind = found[0].kind
+        predicted = np.concatenate([each.predicted for each in found]).astype(float)
+        observed = np.concatenate([each.observed for each in found]).astype(int if kind == "classes" else float)
+        if kind != "number":
+            return Outcomes(kind, predicted, observed)
+        label = self._encoding.get("label", {})
+        mean, scale = self._encoding.get("target", (label.get("mean", 0.0), label.get("scale", 1.0)))
+        return Outcomes(kind, mean + scale * predicted, mean + scale * observed)
+
+    def _measure_performance(
+        self, task: Task, vector: Vector, rows: Rows, min_patients: int, alone: Vector | None
+    ) -> Performance | Withheld:
+        from flobc.studies.results.performance import LOSS, OwnMetric, measure_outcomes  # noqa: PLC0415 - scipy loads slowly
+
+        measured = slice(2 if rows == "test" else 0, None)
+        parts = list(filter(len, self.parts[measured]))
+        persons = np.concatenate(self._cohort.persons[measured])
+        if count_persons(persons) < min_patients:
+            return "few_patients"
+        chain_metric = get_chain_metric(task)
+        candidates = [chain_metric] if chain_metric else []
+        found: Performance | Withheld = "undefined"
+        fields: dict[str, Any] = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
+        if (outcomes := self._predict(task, vector, parts)) is not None:
+            own = None if alone is None else self._predict(task, alone, parts)
+            found = measure_outcomes(outcomes, persons, min_patients, own)
+            # A task's own metric cannot be winsorised.
+            if isinstance(found, str) or found.is_winsorised or not chain_metric or chain_metric.name in _USUAL_METRICS:
+                return found
+            fields = dict(found)
+        examples = parts[0] if len(parts) == 1 else concatenate(parts)
+        with_chance = not outcomes and self._encoding.get("format") != CHATS  # answers cannot be shuffled by position
+        for each in candidates if outcomes else [*candidates, LOSS]:
+            if metric := OwnMetric(task, each.name, examples, persons).measure(vector, alone, with_chance=with_chance):
+                fields["metrics"] = {**fields["metrics"], "own": metric}
+                fields |= {"own_name": shorten_name(each.name), "is_higher_better": each.higher_is_better}
+                return Performance(**fields)
+        return found

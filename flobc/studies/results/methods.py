@@ -1,0 +1,201 @@
+"""Write the methods of a study from the facts of its chain and its schema."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flobc.analysis.site_remarks import list_site_remarks, read_bodies
+from flobc.analysis.site_table import read_site_table
+from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.readers import ChainReader
+from flobc.learning.data.table_encoding import TableEncoding
+from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_budget, decode_train_settings
+from flobc.protocol.blocks import Reason
+from flobc.protocol.configuration import Configuration
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.params import PICO
+from flobc.text.formatting import show_count
+
+_MODELS = {
+    "": "a neural network",
+    "mlp": "a multilayer perceptron",
+    "linear": "a generalised linear model",
+    "cnn": "a convolutional network",
+    "resnet18": "a ResNet-18",
+}
+_SCORINGS = {
+    "joint": "Validators judged the updates together, by how far training on their own validation rows continued them.",
+    "alone": "Validators judged each update separately on their own validation rows.",
+    "none": "Validators checked only that the updates were well formed.",
+}
+_MASKING = (
+    "Updates were protected by secure aggregation (double masking; Bonawitz and others, 2017), so that only sums of at "
+    "least {} were revealed. The first round only exchanged keys. Validators measured each round's model on their own "
+    "validation rows, and judged no single update."
+)
+_RULES = {
+    "weighted_mean": "a weighted mean",
+    "median": "the coordinate-wise median",
+    "trimmed_mean": "a coordinate-wise trimmed mean",
+    "geometric_median": "the geometric median",
+    "krum": "Krum",
+    "multi_krum": "Multi-Krum",
+}
+_SERVER_OPTIMIZERS = {
+    "none": "directly",
+    "momentum": "with server momentum (FedAvgM)",
+    "nesterov": "with Nesterov momentum",
+    "adam": "with FedAdam",
+    "yogi": "with FedYogi",
+}
+_OPTIMIZERS = {"sgd": "stochastic gradient descent", "adam": "Adam", "adamw": "AdamW"}
+_OPTIONS = {
+    "group_by": "Rows with the same {} counted as one patient.",
+    "class_weight": "Classes were weighted in the loss ({}), which shifts the predicted risks.",
+    "start_from": "The study started from an earlier model.",
+}
+
+
+def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...]:
+    """Return sentences about the outcome, eligibility and, if the study ``has_model``, the model."""
+    weights = f"{genesis.model.count('train'):,} trained parameters"
+    kind, _, rest = genesis.task.partition(":")
+    if kind != PREFIX:
+        code = f" (digest {genesis.code.hex()[:16]})" if genesis.code else ""
+        return (
+            f"The code of the task {genesis.task}{code} defined the patients and the outcome.",
+            "Each example counted as one patient.",
+            *[f"The model had {weights}."] * has_model,
+        )
+    task = parse_data_name(rest)
+    criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
+    sentences = [f"The outcome was the column “{task.label}”."] if task.label else []
+    included = f"Patients were included if they had a known outcome{criteria}."
+    sentences.append(
+        "Each chat counted as one patient, and its answers were the outcome." if task.has_chats else included
+    )
+    if has_model:
+        sentences.append(f"The model was {_MODELS.get(task.model, f'the pretrained {task.model}')} with {weights}.")
+        if task.model in ("", "mlp"):
+            sentences += _describe_layers(genesis)
+    if task.drop:
+        sentences.append(f"These columns were not used: {', '.join(task.drop)}.")
+    return (*sentences, *(text.format(getattr(task, name)) for name, text in _OPTIONS.items() if getattr(task, name)))
+
+
+def _describe_layers(genesis: Genesis) -> list[str]:
+    shapes = [each.shape for each in genesis.model.tensors if each.kind == "train" and len(each.shape) > 1]
+    # The default model of images has convolutions, which a list of widths does not describe.
+    if len(shapes) < 2 or any(len(shape) != 2 for shape in shapes):
+        return []
+    hidden = " and ".join(str(shape[0]) for shape in shapes[:-1])
+    return [
+        f"It had {show_count(shapes[0][1], 'input')}, {show_count(len(shapes) - 1, 'hidden layer')} of {hidden} "
+        f"units (ReLU), and {show_count(shapes[-1][0], 'output')}."
+    ]
+
+
+def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str]:
+    """Return how a table's columns became the model's inputs. ``scaling`` says where the schema's means are from."""
+    columns = schema.columns if schema else ()
+    sentences = []
+    if numbers := [column for column in columns if column.kind in ("number", "date")]:
+        marked = sum(bool(column.gaps) for column in numbers)
+        indicator = f"and marked by an indicator in {marked} of {show_count(len(numbers), 'numeric column')}"
+        sentences += [
+            "Numbers were standardised, and cut at ten standard deviations.",
+            *filter(None, [scaling]),
+            f"A missing number was replaced by the mean, {indicator if marked else 'without an indicator'}.",
+        ]
+    if any(column.kind == "date" for column in columns):
+        sentences.append("A date counted as a number, and also gave the sine and cosine of its time of year.")
+    if any(column.kind == "category" for column in columns):
+        sentences.append("A category had an indicator for each value in the schema; other values had none.")
+    return sentences
+
+
+def describe_training(
+    reader: ChainReader, sites: Sequence[SiteNodes], height: int
+) -> tuple[tuple[str, ...], dict[str, tuple[str, ...]]]:
+    """Return how the model of ``height`` was trained, and each site's remarks.
+
+    **Raises** VerificationError if a block is not certified.
+    """
+    blocks = read_bodies(reader)
+    model = f"the model of round {height}" if height else "the model from before the first round"
+    sentences = [
+        f"The model was trained by federated learning with FLoBC, in {show_count(reader.height, 'round')}.",
+        *describe_last_settings(reader),
+        f"The results are those of {model}, which was chosen by the loss on the validation rows.",
+    ]
+    if few := sum(any(item.reason is Reason.TOO_FEW for item in block.body.decisions) for block in blocks):
+        sentences.append(
+            f"The model took no step in {show_count(few, 'round')}, because fewer updates than the agreed minimum "
+            "were usable."
+        )
+    if masked := sum(any(item.reason is Reason.NOT_UNMASKED for item in block.body.decisions) for block in blocks):
+        sentences.append(f"The model took no step in {show_count(masked, 'round')}, whose sum could not be unmasked.")
+    if len(blocks) < reader.height:
+        sentences.append(f"Who took part is known for only {show_count(len(blocks), 'round')}; the others were pruned.")
+    table = read_site_table(reader, sites, reader.height)
+    findings = {row.site: (row.remark,) for row in (table.rows if table else ()) if row.remark}
+    return tuple(sentences), {
+        site.name: list_site_remarks(blocks, site) + findings.get(site.name, ()) for site in sites
+    }
+
+
+def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
+    """Return how the data was divided into training, validation and test sets."""
+    kind, _, rest = genesis.task.partition(":")
+    if kind != PREFIX:
+        return ["The task divided the examples into training, validation and test sets."]
+    task = parse_data_name(rest)
+    how = "at random within each class" if schema and schema.label.classes else "at random, stratified by outcome,"
+    if column := task.split_by or (schema and schema.split_by):
+        how = f"in the order of “{column}”, oldest first,"
+    unit = "Patients" if task.group_by or (schema and schema.group_by) else "Rows"
+    # No signed record has the names of a site's files.
+    return [
+        f"{unit} were divided {how} into training (60 %), validation (20 %) and test sets (20 %).",
+        "Any validation or test set that came in its own files was kept.",
+    ]
+
+
+def describe_last_settings(reader: ChainReader) -> list[str]:
+    """Return :func:`describe_settings` for a chain's last round, and whether it began with others."""
+    last = reader.light_client.get_configuration(reader.height)
+    is_changed = (last.params, last.training) != (reader.genesis.params, reader.genesis.training)
+    return [
+        *describe_settings(last),
+        *["These are the settings of the last round; earlier ones differed."] * is_changed,
+    ]
+
+
+def describe_settings(configuration: Configuration | Genesis) -> list[str]:
+    """Return the training settings and the privacy terms."""
+    params = configuration.params
+    training = decode_train_settings(configuration.training)
+    length = show_count(training.steps, "step") if training.steps else show_count(training.epochs or 1, "epoch")
+    batches = "" if params.privacy.noise else f", batches of {training.batch_size}"
+    privacy = "Training had no differential privacy."
+    if params.privacy.noise:
+        budget = decode_budget(configuration.training)
+        epsilon = f", epsilon at most {budget:g} per row" if budget else ""
+        privacy = (
+            f"Training had differential privacy (delta {params.privacy.delta / PICO:g}{epsilon}), which does not "
+            "cover the figures on this page."
+        )
+    rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
+    step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
+    how = "with the optimizer and schedule of the study's own code"
+    if training.optimizer != OWN_OPTIMIZER:
+        how = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
+        how += f"{training.schedule} schedule{batches}"
+    return [
+        f"In a round, each site trained for {length} ({how}).",
+        _MASKING.format(params.sync.min_updates) if params.secure_aggregation else _SCORINGS[params.scoring.mode],
+        f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
+        "each round.",
+        privacy,
+    ]

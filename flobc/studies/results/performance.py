@@ -1,0 +1,280 @@
+"""Measure the discrimination and calibration of a model on one site's patients (RESULTS-7 to RESULTS-9)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from itertools import pairwise
+
+import numpy as np
+from scipy import special
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.task_api.calls import evaluate_with_metric
+from flobc.learning.task_api.capabilities import Outcomes
+from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, Task, Vector
+from flobc.protocol.chain_metric import ChainMetric
+from flobc.studies.results import estimators
+from flobc.studies.results.cohort import count_classes, count_persons, limit_outliers, shows_few_patients
+from flobc.studies.results.estimators import Array, Statistic, build_estimate, compute_mean, round_figure
+from flobc.studies.results.figures import (
+    LARGEST,
+    METRICS,
+    MOST_GROUPS,
+    Estimate,
+    Metric,
+    MetricName,
+    OutcomeKind,
+    Performance,
+    RiskGroup,
+    Withheld,
+)
+
+LOSS = ChainMetric("loss", higher_is_better=False)
+_GROUP_PATIENTS = 20
+"""The observed share of a smaller risk group is off by more than 0.2 too often to be worth a point."""
+_FEWEST_RESAMPLES = 20
+_MOST_RESAMPLES = 100
+"""Student's t allows for the number of resamples: 20 widen an interval by 7 %, and 100 by 1 %."""
+_RESAMPLING_BUDGET = 10**9
+"""Resamples times examples times weights. A dense model needs about a second for this."""
+_DEFINED = 0.9
+"""If a smaller share of the resamples defines a metric, their spread is no standard error."""
+
+Statistics = dict[MetricName, Statistic]
+
+
+@dataclass(frozen=True, eq=False)
+class _Calibration:
+    """For each row: the ``score`` that orders the risk groups, and the ``predicted`` and ``observed`` outcome.
+
+    ``varying`` has the spread of a group's point. Expected events grow with the observed times, so they vary too.
+    """
+
+    score: Array
+    predicted: Array
+    observed: Array
+    varying: Array
+    statistics: Statistics
+
+
+@np.errstate(all="ignore")  # figures that are not finite are left out
+def measure_outcomes(
+    outcomes: Outcomes, persons: Indices, min_patients: int, alone: Outcomes | None = None
+) -> Performance | Withheld:
+    """Return the performance of predictions, or why there is none.
+
+    ``alone`` are the predictions of the site's own model for the same rows. **Shapes**: ``persons`` (N,).
+    """
+    if not np.isfinite(outcomes.predicted).all():
+        return "undefined"
+    kind = _find_kind(outcomes)
+    limited = _limit(outcomes, persons, min_patients)
+    if kind == "number" and shows_few_patients(limited.observed, persons, min_patients):
+        return "few_patients"
+    calibration = _calibrate(kind, limited)
+    groups = _list_groups(calibration, persons, min_patients)
+    has_events = _count_smallest_cell(calibration.observed, persons) >= min_patients
+    if kind in ("binary", "survival") and not has_events:
+        return "few_events"
+    own = _discriminate(kind, limited) | (calibration.statistics if has_events else {})
+    constant = _answer_constantly(kind, limited)
+    other: Statistics = {}
+    if alone is not None and np.isfinite(alone.predicted).all():
+        other = _discriminate(kind, _limit(alone, persons, min_patients))
+
+    def subtract(name: MetricName, others: Statistics) -> Estimate | None:
+        return (own[name] - others[name]).estimate(persons) if name in others else None
+
+    metrics = {
+        name: Metric(model=estimate, minus_constant=subtract(name, constant), minus_alone=subtract(name, other))
+        for name, statistic in own.items()
+        if (estimate := statistic.estimate(persons)) is not None
+    }
+    if METRICS[kind][0] not in metrics:
+        return "undefined"
+    events, event_class = _count_events(kind, outcomes, persons)
+    is_same = np.array_equal(limited.observed, outcomes.observed) and (limited.predicted == outcomes.predicted).all()
+    return Performance(
+        kind=kind,
+        patients=count_persons(persons),
+        events=events,
+        event_class=event_class,
+        metrics=metrics,
+        groups=groups,
+        is_winsorised=not is_same,
+    )
+
+
+def _find_kind(outcomes: Outcomes) -> OutcomeKind:
+    return "binary" if outcomes.kind == "classes" and outcomes.predicted.shape[1] == 2 else outcomes.kind
+
+
+def _limit(outcomes: Outcomes, persons: Indices, min_patients: int) -> Outcomes:
+    """Only numbers need this, because the other metrics come from ranks and probabilities."""
+    if outcomes.kind != "number":
+        return outcomes
+    predicted = limit_outliers(outcomes.predicted, persons, min_patients)
+    return replace(outcomes, predicted=predicted, observed=limit_outliers(outcomes.observed, persons, min_patients))
+
+
+def _count_events(kind: OutcomeKind, outcomes: Outcomes, persons: Indices) -> tuple[int | None, int | None]:
+    if kind == "number":
+        return None, None
+    labels = outcomes.observed[:, 1] if kind == "survival" else outcomes.observed
+    event_class = int(np.bincount(labels).argmax()) if kind == "classes" else 1
+    return count_classes(labels, persons, event_class + 1)[event_class], event_class
+
+
+def _discriminate(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
+    """Return the metrics by which two models are compared."""
+    predicted = outcomes.predicted
+    observed = outcomes.observed
+    if kind == "survival":
+        return {"c_index": estimators.compute_concordance(predicted, observed[:, 0], observed[:, 1] == 1)}
+    if kind == "number":
+        return {"r2": estimators.compute_r2(predicted, observed), "mae": compute_mean(np.abs(observed - predicted))}
+    errors = (special.softmax(predicted, axis=1) - (observed[:, None] == np.arange(predicted.shape[1]))) ** 2
+    if kind == "binary":
+        auc = estimators.compute_auc(predicted[:, 1] - predicted[:, 0], observed == 1)
+        return {"auc": auc, "brier": compute_mean(errors[:, 1])}
+    return {"accuracy": compute_mean(predicted.argmax(1) == observed), "brier": compute_mean(errors.sum(1))}
+
+
+def _answer_constantly(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
+    """Return the metrics of the best constant for these rows. One from the training rows would reveal their events."""
+    observed = outcomes.observed
+    chance = compute_mean(np.full(len(observed), 0.5))
+    if kind == "survival":
+        return {"c_index": chance}
+    if kind == "number":
+        return {"r2": compute_mean(np.zeros(len(observed)))}
+    if kind == "binary":
+        return {"auc": chance, "brier": compute_mean((observed - observed.mean()) ** 2)}
+    return {"accuracy": compute_mean(observed == np.bincount(observed).argmax())}
+
+
+def _calibrate(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
+    predicted = outcomes.predicted
+    observed = outcomes.observed
+    if kind == "number":
+        slope = estimators.compute_linear_slope(predicted, observed)
+        error = compute_mean(observed - predicted)
+        return _Calibration(predicted, predicted, observed, observed, {"slope": slope, "mean_error": error})
+    if kind == "survival":
+        rows = (predicted, observed[:, 0], observed[:, 1] == 1)
+        expected = estimators.compute_expected_events(*rows)
+        return _Calibration(
+            predicted, expected, rows[2], rows[2] - expected, {"slope": estimators.compute_cox_slope(*rows)}
+        )
+    # Of several classes, the event is that the most probable one is right.
+    ordered = predicted if kind == "binary" else np.sort(predicted, axis=1)
+    is_event = observed == (1 if kind == "binary" else predicted.argmax(1))
+    logits = ordered[:, -1] - special.logsumexp(ordered[:, :-1], axis=1)
+    risks = special.expit(logits)
+    slope = estimators.compute_logistic_slope(logits, is_event)
+    ratio = estimators.compute_ratio(is_event, risks)
+    return _Calibration(logits, risks, is_event, is_event, {"slope": slope, "observed_expected": ratio})
+
+
+def _count_smallest_cell(observed: Array, persons: Indices) -> int:
+    if observed.dtype != bool:
+        return count_persons(persons)
+    return min(count_persons(persons[observed]), count_persons(persons[~observed]))
+
+
+def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int) -> tuple[RiskGroup, ...]:
+    """Return groups by quantiles of the score. Neighbours are merged until no group shows few patients."""
+    count = min(MOST_GROUPS, max(1, count_persons(persons) // _GROUP_PATIENTS))
+    quantile = np.searchsorted(np.quantile(calibration.score, np.arange(1, count) / count), calibration.score)
+
+    def is_enough(rows: Array) -> bool:
+        if _count_smallest_cell(calibration.observed[rows], persons[rows]) < min_patients:
+            return False
+        return not shows_few_patients(calibration.observed[rows], persons[rows], min_patients)
+
+    edges = [0]
+    for stop in range(1, count + 1):
+        if is_enough((edges[-1] <= quantile) & (quantile < stop)) and (stop == count or is_enough(quantile >= stop)):
+            edges.append(stop)
+    groups = []
+    for start, stop in pairwise(edges):
+        rows = (start <= quantile) & (quantile < stop)
+        influence = compute_mean(calibration.varying[rows]).influence
+        observed = Statistic(calibration.observed[rows].mean(), influence).estimate(persons[rows])
+        predicted = round_figure(calibration.predicted[rows].mean())
+        if observed is None or not abs(predicted) <= LARGEST:
+            return ()
+        smallest = _count_smallest_cell(calibration.observed[rows], persons[rows])
+        patients = count_persons(persons[rows])
+        groups.append(RiskGroup(patients=patients, smallest_cell=smallest, predicted=predicted, observed=observed))
+    return tuple(groups)
+
+
+def resample(compute: Callable[[Indices], float], persons: Indices, resamples: int) -> Array:
+    """Return a metric of all rows, and then of bootstrap samples of the patients. Each call draws the same samples."""
+    order = np.argsort(persons, kind="stable")
+    _, starts, sizes = np.unique(persons[order], return_index=True, return_counts=True)
+    generator = np.random.default_rng(0)
+    values = [compute(np.arange(len(persons)))]
+    for _ in range(resamples):
+        drawn = generator.integers(len(starts), size=len(starts))
+        offsets = np.repeat(starts[drawn] - sizes[drawn].cumsum() + sizes[drawn], sizes[drawn])
+        values.append(compute(order[offsets + np.arange(len(offsets))]))
+    return np.array(values)
+
+
+def summarise_resamples(values: Array, patients: int) -> Estimate | None:
+    """Return the estimate for a result of :func:`resample`, or for a difference of two."""
+    defined = values[1:][np.isfinite(values[1:])]
+    if len(defined) < _DEFINED * len(values[1:]) or patients < 2:
+        return None
+    error = defined.std(ddof=1) * math.sqrt(patients / (patients - 1))
+    return build_estimate(values[0], error, round(1 / (1 / (patients - 1) + 1 / (len(defined) - 1))))
+
+
+class OwnMetric:
+    """The bootstrap of a task's own metric, which can only be computed for whole sets of examples."""
+
+    def __init__(self, task: Task, name: str, examples: Examples, persons: Indices) -> None:
+        self._task = task
+        self._name = name
+        self._examples = examples
+        self._persons = persons
+        affordable = _RESAMPLING_BUDGET // (len(examples) * task.model_info().total_size)
+        if isinstance(examples, DatasetExamples):  # reading them may cost more than the model
+            affordable = 0
+        self._resamples = min(_MOST_RESAMPLES, max(_FEWEST_RESAMPLES, affordable))
+
+    def measure(self, vector: Vector, alone: Vector | None, *, with_chance: bool) -> Metric | None:
+        """Return the metric, or None if the examples do not define it.
+
+        ``with_chance``: compare it with that for shuffled labels, because the task's constant answer is unknown.
+        """
+        examples = self._examples
+        if not math.isfinite(self._compute(vector, examples)):
+            return None
+        patients = count_persons(self._persons)
+        values = self._resample(vector, examples)
+        if (estimate := summarise_resamples(values, patients)) is None:
+            return None
+        minus_chance = None
+        if with_chance and not isinstance(examples, DatasetExamples):
+            shuffled = Examples(examples.features, np.random.default_rng(0).permutation(examples.labels))
+            differences = values - self._resample(vector, shuffled)
+            # Without any difference, the task reads no labels.
+            minus_chance = summarise_resamples(differences, patients) if differences.any() else None
+        minus_alone = None if alone is None else summarise_resamples(values - self._resample(alone, examples), patients)
+        return Metric(model=estimate, minus_constant=minus_chance, minus_alone=minus_alone)
+
+    def _resample(self, vector: Vector, examples: Examples) -> Array:
+        return resample(lambda rows: self._compute(vector, examples[rows]), self._persons, self._resamples)
+
+    def _compute(self, vector: Vector, examples: Examples) -> float:
+        if self._name == LOSS.name:
+            return self._task.evaluate(vector, examples).loss
+        try:
+            return evaluate_with_metric(self._task, vector, examples, self._name)[1]
+        except (UsageError, DataError):  # a sample may lack a class that the metric needs
+            return math.nan

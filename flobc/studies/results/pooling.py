@@ -1,0 +1,167 @@
+"""Compute 95 % confidence intervals, and pool the estimates of sites (RESULTS-10).
+
+**Theory of operation.** Two questions have two answers. :func:`pool` says how the model does at *these* sites: it is
+their mean, weighted by patients, and its interval holds however much they differ. :func:`fit_random_effects` says how
+much they differ, and what to expect at other sites. With few sites its intervals are very wide, as they should be.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from scipy import optimize, special
+
+from flobc.studies.results.figures import LARGEST, Estimate, MetricName, OutcomeKind
+
+_UPPER = 0.975
+_FEWEST_FOR_PREDICTION = 3
+"""A prediction interval has two degrees of freedom fewer than there are sites."""
+_GRID = np.concatenate([[0], np.geomspace(1e-6, 1, 60)])
+"""The likelihood of the variance between sites may have two maxima, so a coarse search precedes the exact one."""
+
+
+@dataclass(frozen=True)
+class Scale:
+    """A rising function under which an estimate is nearly normal, with its inverse and its derivative."""
+
+    name: str
+    apply: Callable[[float], float]
+    invert: Callable[[float], float]
+    derive: Callable[[float], float]
+
+    @np.errstate(all="ignore")
+    def convert(self, estimate: Estimate) -> tuple[float, float] | None:
+        """Return value and standard error on this scale, or None if the estimate has no interval."""
+        value = self.apply(np.float64(estimate.value))
+        error = estimate.error * self.derive(np.float64(estimate.value))
+        return (float(value), float(error)) if math.isfinite(value) and 1 / LARGEST < error < LARGEST else None
+
+    @np.errstate(all="ignore")
+    def surround(self, value: float, error: float, degrees: int) -> tuple[float, float]:
+        """Return the ends of Student's interval, in the original unit, for a value and an error on this scale."""
+        half = special.stdtrit(degrees, _UPPER) * error
+        return float(self.invert(value - half)), float(self.invert(value + half))
+
+
+LINEAR = Scale("linear", float, float, lambda _: 1.0)
+LOGIT = Scale("logit", special.logit, special.expit, lambda value: 1 / (value * (1 - value)))
+LOG = Scale("log", np.log, np.exp, lambda value: 1 / value)
+_UNEXPLAINED = Scale("log(1 - R²)", lambda r2: -np.log1p(-r2), lambda value: -np.expm1(-value), lambda r2: 1 / (1 - r2))
+_SCALES: dict[MetricName, Scale] = {
+    "auc": LOGIT,
+    "accuracy": LOGIT,
+    "c_index": LOGIT,
+    "r2": _UNEXPLAINED,
+    "mae": LOG,
+    "brier": LOG,
+    "observed_expected": LOG,
+}
+
+
+@dataclass(frozen=True)
+class Interval:
+    """A value, and the ``ends`` of its 95 % interval if it has one."""
+
+    value: float
+    ends: tuple[float, float] | None
+
+
+@dataclass(frozen=True)
+class RandomEffects:
+    """A meta-analysis: the ``mean`` of sites like these, and the ``prediction`` for one more.
+
+    ``tau`` is the standard deviation between sites on the metric's scale. ``i_squared`` is its share of the variance,
+    from 0 to 1. ``p_value`` is that of Cochran's Q.
+    """
+
+    mean: Interval
+    prediction: Interval | None
+    tau: float
+    i_squared: float
+    p_value: float
+
+
+def get_scale(metric: MetricName) -> Scale:
+    """Return the scale of a metric's intervals. **Source**: Snell et al. 2018."""
+    return _SCALES.get(metric, LINEAR)
+
+
+def get_outcome_scale(kind: OutcomeKind) -> Scale:
+    """Return the scale of the intervals in a calibration plot."""
+    return {"number": LINEAR, "survival": LOG}.get(kind, LOGIT)
+
+
+def compute_interval(estimate: Estimate, scale: Scale = LINEAR) -> Interval:
+    """Return an estimate with its interval. One without any spread, such as an AUC of 1, has none."""
+    converted = scale.convert(estimate)
+    return Interval(estimate.value, converted and scale.surround(*converted, estimate.degrees))
+
+
+def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:
+    """Return the mean of the sites' estimates, weighted by their patients.
+
+    Weights by variance would favour a site whose AUC is high by chance, because its variance is then low.
+    **Source**: Laird and Mosteller 1990; Satterthwaite 1946 for the degrees of freedom.
+    """
+    weights = np.array(patients) / sum(patients)
+    values = np.array([each.value for each in estimates])
+    variances = (weights * [each.error for each in estimates]) ** 2
+    shares = variances / variances.sum() if variances.any() else weights
+    degrees = 1 / (shares**2 / [each.degrees for each in estimates]).sum()
+    value = float(np.clip(math.fsum(weights * values), values.min(), values.max()))
+    # The bounds of a site's figures need not hold for a sum.
+    return Estimate.model_construct(value=value, error=math.sqrt(variances.sum()), degrees=max(1, round(degrees)))
+
+
+@np.errstate(all="ignore")
+def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEffects | None:
+    """Return the meta-analysis, or None unless there are several estimates and each has an interval.
+
+    **Source**: REML with the interval of Hartung and Knapp, as Debray et al. 2017 advise for prediction models;
+    Knapp and Hartung 2003 for its truncation (``test="adhoc"`` in metafor);
+    Higgins et al. 2009 for the prediction interval.
+    """
+    converted = list(filter(None, map(scale.convert, estimates)))
+    count = len(converted)
+    if count < max(2, len(estimates)):
+        return None
+    values, errors = np.array(converted).T
+
+    def weigh(between: float) -> tuple[np.ndarray, float, float]:
+        weights = 1 / (errors**2 + between)
+        mean = weights @ values / weights.sum()
+        return weights, mean, weights @ (values - mean) ** 2
+
+    def compute_deviance(between: float) -> float:
+        weights, _, squares = weigh(between)
+        return float(squares - np.log(weights).sum() + np.log(weights.sum()))
+
+    between = _minimise(compute_deviance, np.ptp(values) ** 2)
+    weights, mean, squares = weigh(between)
+    # Sites that agree by chance must not promise more than their own errors allow.
+    variance = max(1, squares / (count - 1)) / weights.sum()
+    fixed, _, cochran = weigh(0)
+    within = (count - 1) * fixed.sum() / (2 * np.triu(np.outer(fixed, fixed), 1).sum())
+    value = float(scale.invert(mean))
+    prediction = None
+    if count >= _FEWEST_FOR_PREDICTION:
+        prediction = Interval(value, scale.surround(mean, math.sqrt(between + 1 / weights.sum()), count - 2))
+    return RandomEffects(
+        Interval(value, scale.surround(mean, math.sqrt(variance), count - 1)),
+        prediction,
+        math.sqrt(between),
+        float(between / (between + within)),
+        float(special.chdtrc(count - 1, cochran)),
+    )
+
+
+def _minimise(function: Callable[[float], float], largest: float) -> float:
+    best = int(np.argmin([function(largest * share) for share in _GRID]))
+    if not best:
+        return 0.0
+    bounds = (_GRID[best - 1], _GRID[min(best + 1, len(_GRID) - 1)])
+    fit = optimize.minimize_scalar(lambda share: function(largest * share), bounds=bounds, options={"xatol": 1e-12})
+    return float(largest * fit.x)

@@ -1,0 +1,343 @@
+"""The board's state, as a pure function of its records (STUDY-7).
+
+Whoever runs the board can drop, repeat and reorder records, differently for each reader. So the board only tells a site
+what there is to decide. What protects the site is in its own state (``consent.py``).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal
+
+from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
+from flobc.protocol.encoding import decode
+from flobc.protocol.versions import is_current
+from flobc.studies.rules.reports import (
+    STRANGER,
+    IgnoredReport,
+    IgnoredReportError,
+    ReportDefect,
+    find_reported_model,
+    read_report,
+)
+from flobc.study_proof.documents import require, validate_names, validate_text
+from flobc.study_proof.federation import Change, FederationFile, has_quorum, validate_change
+from flobc.study_proof.proof import StartedStudy, describe_shortage, read_consent, read_start
+from flobc.study_proof.proposals import ProposedStudy, read_proposal
+from flobc.study_proof.records import (
+    MAX_RECORD_BYTES,
+    BoardRecord,
+    Consent,
+    OtherVersion,
+    Proposal,
+    Report,
+    Start,
+    Status,
+    Stop,
+    decode_body,
+    find_other_version,
+    get_layout,
+    verify_record,
+)
+
+MAX_OPEN_PROPOSALS = 8
+"""So many proposals of one member may wait for answers. Their list still fits on a steward's screen."""
+
+Defect = Literal["oversized", "malformed", "forged", "replayed", "invalid", "unknown"]
+"""Why a record has no effect. A member has signed an ``unknown`` one, whose kind only a later release can have."""
+
+
+@dataclass(frozen=True)
+class BoardStudy:
+    """What the board says about one study. Consents and each site's newest status are listed by site name."""
+
+    proposed: ProposedStudy
+    consents: Mapping[str, BoardRecord] = field(default_factory=dict)
+    statuses: Mapping[str, Status] = field(default_factory=dict)
+    started: StartedStudy | None = None
+    cancellation: str | None = None
+    """Why the study will never start."""
+    stop: Stop | None = None
+    reports: Mapping[str, Report] = field(default_factory=dict)
+    final: tuple[BoardRecord, ...] = ()
+    """The records of the reports, the final statuses and the stop."""
+    ignored: frozenset[IgnoredReport] = frozenset()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether sites can still answer."""
+        return self.started is None and self.cancellation is None
+
+
+@dataclass(frozen=True)
+class Board:
+    """The state after some records.
+
+    Attributes:
+        studies: The studies by id, oldest first.
+        other_versions: The studies that this release cannot read, by id. Answers to them have no effect (STUDY-16).
+        approvals: The next version that each member approves, by site key.
+        seen: The digests of the accepted records.
+        ignored: How many records had each defect.
+        last_problem: Why the newest record was ignored, or None if it was accepted.
+    """
+
+    federation: FederationFile
+    studies: Mapping[bytes, BoardStudy] = field(default_factory=dict)
+    other_versions: Mapping[bytes, OtherVersion] = field(default_factory=dict)
+    approvals: Mapping[bytes, Change] = field(default_factory=dict)
+    seen: frozenset[bytes] = frozenset()
+    ignored: Mapping[Defect, int] = field(default_factory=dict)
+    last_problem: str | None = None
+
+    def find_study(self, name: str) -> BoardStudy | None:
+        """Return the study with this name, or None. Only a cancelled study's name can be used again.
+
+        Studies of earlier protocol versions can share a name, because the board no longer knows which of them were
+        invalid (STUDY-16). The real one then has the most consents.
+        """
+
+        def rank(study: BoardStudy) -> tuple[int, ...]:
+            if study.cancellation is not None:
+                return (False,)
+            return True, is_current(study.proposed.proposal.genesis.version), len(study.consents)
+
+        named = [study for study in self.studies.values() if study.proposed.proposal.name == name]
+        return max(reversed(named), key=rank, default=None)
+
+    def list_unanswerable(self) -> dict[bytes, OtherVersion]:
+        """Return the unreadable studies that a steward should see: each proposer's newest that it has not stopped."""
+        by_proposer: dict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=MAX_OPEN_PROPOSALS))
+        for study, other in self.other_versions.items():
+            if not other.is_stopped:
+                by_proposer[other.proposer].append(study)
+        return {study: self.other_versions[study] for studies in by_proposer.values() for study in studies}
+
+    def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
+        """Yield the study that delivered this one's first model, the study before that one, and so on."""
+        order = list(self.studies)
+        while (start := study.proposal.start) and (earlier := self.find_study(start.study)) and earlier.started:
+            if study.id in order and order.index(earlier.proposed.id) >= order.index(study.id):
+                return  # studies that share a name could lead in a circle
+            yield earlier.started
+            study = earlier.proposed
+
+
+def build_board(federation: FederationFile) -> Board:
+    """Return the state before the first record. It has the first version, for which the oldest records were made."""
+    return Board(FederationFile(federation.first))
+
+
+def apply_record(board: Board, data: bytes) -> Board:
+    """Return the state after a record. Any bytes are allowed: an invalid record is only counted."""
+    if len(data) > MAX_RECORD_BYTES:
+        return _ignore(board, "oversized", f"the record has {len(data)} bytes")
+    try:
+        record = decode(BoardRecord, data)
+        is_member = any(version.find_card(record.site) for version in board.federation.versions)
+        if not (is_member and verify_record(record, board.federation.id)):
+            return _ignore(
+                _name_report(board, record, "forged"), "forged", "no member signed the record for this federation"
+            )
+        if record.digest in board.seen:
+            return _ignore(board, "replayed", "the board already has the record")
+        if record.kind not in (*_KINDS, Report.__name__):
+            return _ignore(board, "unknown", "the record is of a kind that this release does not know")
+        after = _apply_body(board, record)
+    except IgnoredReportError as error:
+        return _ignore(_name_report(board, record, error.defect), "invalid", str(error))
+    except RemoteProtocolError as error:
+        return _ignore(board, "malformed", str(error))
+    except UsageError as error:
+        return _ignore(board, "invalid", str(error))
+    return replace(after, seen=board.seen | {record.digest}, last_problem=None)
+
+
+def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Stop | None:
+    """Return what the proposer publishes once all have answered or the deadline has passed, and otherwise None."""
+    proposed = study.proposed
+    is_answered = {*study.consents, *study.statuses} >= set(proposed.proposal.sites)
+    if not study.is_open or not (is_answered or now_s >= proposed.proposal.deadline_s):
+        return None
+    return build_start(study)
+
+
+def build_start(study: BoardStudy) -> Start | Stop:
+    """Return the Start with the consents that the board has now, or the Stop that says why they are too few."""
+    proposed = study.proposed
+    records = {name: record for name, record in study.consents.items() if name not in study.statuses}
+    if shortage := describe_shortage(proposed, {name: decode_body(Consent, item) for name, item in records.items()}):
+        return Stop(proposed.id, shortage)
+    return Start(proposed.id, tuple(sorted(records.values(), key=lambda record: record.site)))
+
+
+def _apply_body(board: Board, record: BoardRecord) -> Board:
+    if other := find_other_version(record):
+        validate_names(other.name)
+        require(board.federation.newest.find_card(record.site), "the proposer is no member")
+        return replace(board, other_versions={**board.other_versions, record.digest: other})
+    if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
+        return _note_answer(board, record)
+    if record.kind == Report.__name__:
+        return _apply_report(board, record)
+    cls, apply = _KINDS[record.kind]
+    return apply(board, record, decode(get_layout(cls, record), record.body))
+
+
+def _note_answer(board: Board, record: BoardRecord) -> Board:
+    """Note the end of a study that this release cannot read, and consents, which may have cost privacy (STUDY-10)."""
+    other = board.other_versions[record.study]
+    if record.kind == Consent.__name__:
+        other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
+    elif record.kind == Stop.__name__ and record.site == other.proposer:
+        other = replace(other, is_stopped=True)
+    return replace(board, other_versions={**board.other_versions, record.study: other})
+
+
+def _name_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Board:
+    """Note an ignored report at its study. There are few names and defects, so no flood can make this list long."""
+    study = board.studies.get(record.study)
+    if record.kind != Report.__name__ or study is None:
+        return board
+    card = study.proposed.version.find_card(record.site)
+    ignored = IgnoredReport(STRANGER if card is None else card.name, defect)
+    return _set_study(board, replace(study, ignored=study.ignored | {ignored}))
+
+
+def _ignore(board: Board, defect: Defect, problem: str) -> Board:
+    ignored = {**board.ignored, defect: board.ignored.get(defect, 0) + 1}
+    return replace(board, ignored=ignored, last_problem="".join(filter(str.isprintable, problem[:MAX_QUOTED])))
+
+
+def _get_study(board: Board, study_id: bytes) -> BoardStudy:
+    if study_id not in board.studies:
+        raise DataError(f"the board has no study {study_id.hex()[:12]}")
+    return board.studies[study_id]
+
+
+def _set_study(board: Board, study: BoardStudy) -> Board:
+    return replace(board, studies={**board.studies, study.proposed.id: study})
+
+
+def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Board:
+    proposed = read_proposal(board.federation, record)
+    require(proposed.version == board.federation.newest, "the proposal is for an earlier version of the federation")
+    # Otherwise a proposal that its own release refused would now displace a study that has cost privacy.
+    if is_current(proposal.genesis.version):
+        _validate_room(board, proposed)
+    if proposal.start is not None and proposal.start.study:
+        _validate_origin(proposal, board.find_study(proposal.start.study))
+    return _set_study(board, BoardStudy(proposed))
+
+
+def _validate_room(board: Board, proposed: ProposedStudy) -> None:
+    """Check that a proposal's name is free, and that its proposer may open another one."""
+    other = board.find_study(proposed.proposal.name)
+    require(other is None or other.cancellation, f"there is already a study {proposed.proposal.name}")
+    waiting = sum(
+        study.is_open
+        and study.proposed.record.site == proposed.record.site
+        and is_current(study.proposed.proposal.genesis.version)
+        for study in board.studies.values()
+    )
+    require(waiting < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {waiting} open proposals")
+
+
+def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
+    """Check that the named study has delivered the proposal's first model, with the same encoding (STUDY-19)."""
+    require(
+        earlier is not None
+        and earlier.proposed.proposal.rounds
+        # Otherwise the first site to report could pass off any weights as the study's.
+        and 2 * len(earlier.reports) > earlier.proposed.proposal.min_sites
+        and find_reported_model(earlier.reports) == proposal.start_digest
+        and earlier.proposed.proposal.genesis.model == proposal.genesis.model,
+        "the sites of the earlier study have not reported this model",
+    )
+
+
+def _apply_consent(board: Board, record: BoardRecord, consent: Consent) -> Board:
+    study = _get_study(board, consent.study)
+    read_consent(study.proposed, record)
+    name = study.proposed.version.get_card(record.site).name
+    require(study.is_open, f"the consent of {name} is too late")
+    require(name not in study.consents and name not in study.statuses, f"{name} has already answered")
+    taken = {key for other in study.consents.values() for key in decode_body(Consent, other).node_keys}
+    require(taken.isdisjoint(consent.node_keys), f"{name} names the key of another site's node")
+    return _set_study(board, replace(study, consents={**study.consents, name: record}))
+
+
+def _apply_start(board: Board, record: BoardRecord, start: Start) -> Board:
+    study = _get_study(board, start.study)
+    require(study.is_open, "the study has already started, or was cancelled")
+    started = read_start(study.proposed, record)
+    for name in started.consents:
+        require(name not in study.statuses, f"{name} has taken back its consent")
+    return _set_study(board, replace(study, started=started))
+
+
+def _apply_status(board: Board, record: BoardRecord, status: Status) -> Board:
+    study = _get_study(board, status.study)
+    name = study.proposed.version.get_card(record.site).name
+    validate_text("the reason", status.reason)
+    require(name in study.proposed.proposal.sites, f"{name} is not invited")
+    before = study.statuses.get(name)
+    require(before is None or before.state == "running" != status.state, f"{name} cannot change its status any more")
+    if status.state in ("running", "finished"):
+        require(study.started and name in study.started.consents, f"the study has not started with {name}")
+    final = study.final if status.state == "running" else (*study.final, record)
+    return _set_study(board, replace(study, statuses={**study.statuses, name: status}, final=final))
+
+
+def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
+    study = _get_study(board, stop.study)
+    validate_text("the reason", stop.reason)
+    require(record.site == study.proposed.record.site, "only its proposer can end a study")
+    require(study.cancellation is None and study.stop is None, "the study has already ended")
+    # Otherwise a proposer could look at the first results, and suppress the others.
+    require(not study.reports, "a site has already reported its results")
+    if study.is_open:
+        return _set_study(board, replace(study, cancellation=stop.reason or f"{study.proposed.proposer} cancelled it"))
+    return _set_study(board, replace(study, stop=stop, final=(*study.final, record)))
+
+
+def _apply_report(board: Board, record: BoardRecord) -> Board:
+    study = _get_study(board, record.study)
+    if study.started is None:
+        raise IgnoredReportError("from a site without a part")
+    report = read_report(study.started, record)
+    name = study.proposed.version.get_card(record.site).name
+    if name in study.reports or (name in study.statuses and study.statuses[name].state != "running"):
+        raise IgnoredReportError("late")
+    return _set_study(board, replace(study, reports={**study.reports, name: report}, final=(*study.final, record)))
+
+
+def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
+    """Count a member's own approval. A change that already has its quorum restores a version on a new board."""
+    current = board.federation.newest
+    validate_change(current, change)
+    if not has_quorum(current, change):
+        require([item.site for item in change.approvals] == [record.site], "a member publishes only its own approval")
+        approvals = {**board.approvals, record.site: change}
+        equal = (item.approvals[0] for _, item in sorted(approvals.items()) if item.version == change.version)
+        change = Change(change.version, tuple(equal))
+        if not has_quorum(current, change):
+            return replace(board, approvals=approvals)
+    studies = {
+        key: replace(study, cancellation="the members have changed") if study.is_open else study
+        for key, study in board.studies.items()
+    }
+    federation = replace(board.federation, changes=(*board.federation.changes, change))
+    return replace(board, federation=federation, studies=studies, approvals={})
+
+
+_KINDS: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] = {
+    "Proposal": (Proposal, _apply_proposal),
+    "Consent": (Consent, _apply_consent),
+    "Start": (Start, _apply_start),
+    "Status": (Status, _apply_status),
+    "Stop": (Stop, _apply_stop),
+    "Change": (Change, _apply_change),
+}

@@ -1,0 +1,686 @@
+"""What a site decides, as pure functions of its stored state (STUDY-8..STUDY-10).
+
+**Theory of operation.** A site has one *participation* for each study that it has answered. It holds the slot, the
+reserved privacy and the one chain for which the consent was used. The caller stores each new state durably, and only
+then acts: it publishes ``list_unpublished``, and runs nodes for ``list_running``. Keys and records follow from the
+state, so a site that is killed at any point repeats the same bytes.
+
+A consent needs an approval, by a steward or by a rule, and a check of the data. The caller checks ``list_to_check``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from hashlib import sha256
+from itertools import count
+from math import fsum, inf, sqrt
+from typing import ClassVar, Literal
+
+from flobc.errors import DataError
+from flobc.learning.privacy.accountant import compute_epsilon, count_affordable, get_epsilon
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, tagged
+from flobc.protocol.identity import Identity
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.quorum import get_quorum
+from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_readable, is_unknown
+from flobc.studies.rules.board import Board, BoardStudy
+from flobc.studies.rules.checks import WITHOUT_VALUES, Check
+from flobc.studies.rules.disclosure import CohortSummary, Exposure, describe_cohort, describe_misfit, may_validate
+from flobc.studies.rules.policy import Rule, SitePolicy
+from flobc.study_proof.documents import validate_text
+from flobc.study_proof.federation import FederationFile
+from flobc.study_proof.proof import StartedStudy, StudyProof, build_proof, read_proof
+from flobc.study_proof.proposals import ProposedStudy
+from flobc.study_proof.records import (
+    BoardRecord,
+    Consent,
+    Report,
+    Status,
+    decode_body,
+    sign_record,
+)
+
+START_WITHIN_S = 24 * 3600
+"""An unused consent expires so long after the deadline. This outlasts a night in which a site is offline."""
+MAX_STANDING_S = 14 * 24 * 3600
+"""A steward decides about a later deadline, because a consent holds a slot until then."""
+SERVE_S = 24 * 3600
+"""So long after it has the model, a site still serves it to the others. This too outlasts a night."""
+
+Wait = Literal["steward", "check", "turn"]
+"""What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
+
+
+@dataclass(frozen=True)
+class Participation:
+    """A site's answer to one study, and what came of it.
+
+    Attributes:
+        noise: The study's noise multiplier in units of 1e-6, or 0.
+        updates: The updates that are charged to the data set: all rounds, until ``settle`` knows better.
+        expires_s: When the consent expires if it is still unused, in seconds since 1970.
+        consent: None if the site declined.
+        is_scored_on: Whether figures of the data set leave without noise: a validator's losses, or a report.
+        approved_code: The digests of code and schema, and the task's name, if a steward approved the study.
+        proof: The Start for which the consent was used.
+        end: The site's final status.
+        has_crashed: Whether the study failed here because its nodes did.
+        finished_s: When the site got the study's model, in seconds since 1970, or 0.
+        has_chain: Whether the study trains, so that it needs a slot.
+        data: The digest of the data set for which the consent holds.
+        cohort: The patients in the study.
+        exposure: What the model that the site measures has seen of them.
+        report: What the site publishes at the end.
+        protocol: The study's protocol version.
+    """
+
+    study: Digest
+    name: str
+    dataset: str
+    noise: U64
+    updates: U32
+    expires_s: U64
+    consent: Consent | None = None
+    is_scored_on: bool = False
+    approved_code: str = ""
+    proof: StudyProof | None = None
+    end: Status | None = None
+    has_crashed: bool = False
+    finished_s: U64 = 0
+    has_chain: bool = True
+    data: str = ""
+    cohort: CohortSummary = field(default_factory=CohortSummary)
+    exposure: Exposure = Exposure()
+    report: Report | None = None
+    protocol: U16 = PROTOCOL_VERSION
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the study uses the data set without noise, so that a report takes no privacy that was promised."""
+        return self.is_scored_on or not self.noise
+
+    @property
+    def has_readable_proof(self) -> bool:
+        """Whether the study has started here, in a protocol version whose layouts this release has."""
+        return self.proof is not None and is_readable(self.protocol)
+
+
+@dataclass(frozen=True)
+class Approval:
+    """A steward's approval of a study, with the topics of the warnings that the site had shown by then."""
+
+    study: Digest
+    accepted: tuple[str, ...]
+
+    def covers(self, check: Check) -> bool:
+        """Return whether a check has neither an error nor a new kind of warning."""
+        return not check.error and all(item.topic in self.accepted for item in check.doubts)
+
+
+@dataclass(frozen=True)
+class SiteState:
+    """All that a site must not forget.
+
+    Attributes:
+        key: Its public key.
+        approved: The approvals that wait for their check or their turn.
+        pauses: By data set, the unfit or forgotten study that has ended its standing consent. See ``find_pause``.
+    """
+
+    FORMAT: ClassVar[str] = "flobc-site"
+
+    key: Key
+    federation: FederationFile
+    participations: tuple[Participation, ...] = ()
+    approved: tuple[Approval, ...] = ()
+    pauses: dict[str, str] = field(default_factory=dict)
+
+    def find_approval(self, study: bytes) -> Approval | None:
+        """Return the approval of a study that the site has not used yet, or None."""
+        return next((item for item in self.approved if item.study == study), None)
+
+    def find(self, study: bytes) -> Participation | None:
+        """Return the site's answer to a study, or None."""
+        return next((item for item in self.participations if item.study == study), None)
+
+
+@dataclass(frozen=True)
+class Site:
+    """A site's signing key and policy, and its recent ``checks`` by study.
+
+    ``runs_code``: it has a sandbox, or its operator does without one.
+    """
+
+    identity: Identity
+    policy: SitePolicy
+    runs_code: bool = True
+    checks: Mapping[bytes, Check] = field(default_factory=dict)
+
+
+def derive_node_seed(identity: Identity, study: bytes, role: Literal["trainer", "validator"]) -> bytes:
+    """Return the secret seed of a node's key. It reveals neither the site's key nor that of another study."""
+    return identity.derive_secret(tagged(f"study/{role}", study))
+
+
+def compute_spent(participations: Iterable[Participation], dataset: str, delta: float) -> float:
+    """Return the epsilon that is spent or reserved on a data set; infinity after any use without noise (STUDY-10).
+
+    **Source**: Dong, Roth and Su 2022, corollary 2: the squares of the privacy losses add up.
+    """
+    charged = [item for item in participations if item.dataset == dataset and (item.updates or item.is_scored_on)]
+    if any(item.is_scored_on or not item.noise for item in charged):
+        return inf
+    loss = sqrt(fsum(item.updates * (PPM / item.noise) ** 2 for item in charged))
+    return compute_epsilon(1, 1 / loss, delta) if loss else 0.0
+
+
+def compute_spent_with(state: SiteState, study: ProposedStudy, delta: float) -> float:
+    """Return the epsilon of a study's data set if the site consented to this unanswered study too."""
+    return compute_spent(
+        (*state.participations, _reserve(study, _get_name(state, study))), study.proposal.dataset, delta
+    )
+
+
+def compute_trainer_budget(study: ProposedStudy) -> float | None:
+    """Return the ``FLOBC_DP_EPSILON`` with which a trainer stops after the reserved updates; None without noise."""
+    return get_epsilon(study.proposal.genesis.params.privacy, study.proposal.rounds)
+
+
+def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | None:
+    """Return why not even a steward can approve the study, or None. The site publishes this reason."""
+    name = study.proposal.dataset
+    dataset = site.policy.datasets.get(name)
+    if not is_current(study.proposal.genesis.version):
+        return _describe_old(study.proposal.genesis.version)
+    if dataset is None:
+        return f"the site has no data set {name}"
+    if study.proposal.files and not site.runs_code:
+        return "the site has no sandbox, so it runs only studies without code"
+    if any(item.name == study.proposal.name and (item.proof or not item.end) for item in state.participations):
+        return f"the site has already taken part in a study {study.proposal.name}"
+    if _get_name(state, study) not in study.proposal.trainers:
+        return None if dataset.epsilon is None else f"{name} has a privacy budget, but a report has no noise"
+    if dataset.require_secure_aggregation and not study.proposal.genesis.params.secure_aggregation:
+        return f"{name} is only for studies with --secure-aggregation"
+    budget = compute_trainer_budget(study)
+    if budget is None:
+        return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"
+    if count_affordable(study.proposal.genesis.params.privacy, budget) != study.proposal.rounds:
+        return "with this noise and delta, no epsilon limits a trainer to the study's rounds"
+    if dataset.epsilon is not None and compute_spent(state.participations, name, dataset.delta) == inf:
+        return f"{name} has a privacy budget, but was already used without noise"
+    total = compute_spent_with(state, study, dataset.delta)
+    if dataset.epsilon is not None and total > dataset.epsilon:
+        return f"the study would raise the epsilon of {name} to {total:.4g}, but its budget is {dataset.epsilon:g}"
+    return None
+
+
+def has_forgotten(state: SiteState, board: Board) -> bool:
+    """Return whether the board has a consent of this site that its state lacks, even under a former key."""
+    return any(_list_forgotten(state, board)) or find_unknown_consent(state, board) is not None
+
+
+def find_unknown_consent(state: SiteState, board: Board) -> str | None:
+    """Return why only a later release can restore the site's account, or None.
+
+    A former key does not count. Its thief could name a version that no release ever has, and so stop the site for good.
+    """
+    for other in board.other_versions.values():
+        if is_unknown(other.version) and state.key in other.consented:
+            return f"the site has consented to {other.name}, but {other}"
+    return None
+
+
+def find_obstacle(site: Site, state: SiteState, board: Board, *, needs_slot: bool = True) -> str | None:
+    """Return why the site cannot consent at present, or None."""
+    if problem := find_unknown_consent(state, board):
+        return problem
+    if has_forgotten(state, board):
+        return "the board has consents of this site that its account lacks, so a steward must restore the account"
+    if needs_slot and len(_list_slots(state.participations)) >= site.policy.slots:
+        return "the site has no free slot"
+    return None
+
+
+def list_unanswered(state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
+    """Return the studies that wait for this site. Its stored members count, because a board can omit a change."""
+    version = state.federation.newest
+    card = version.find_card(state.key)
+    current = (item.proposed for item in board.studies.values() if item.is_open and item.proposed.version == version)
+    invited = (study for study in current if card is not None and card.name in study.proposal.sites)
+    return [study for study in invited if now_s < study.proposal.deadline_s and state.find(study.id) is None]
+
+
+def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteState:
+    """Return the state after all that the site decides by itself: members, starts, expiry and standing consent."""
+    known = state.federation.versions
+    if board.federation.versions[: len(known)] == known:
+        state = replace(state, federation=board.federation)
+    for item in state.participations:
+        if item.proof is None and item.end is None and _has_used(state, board.studies.get(item.study)):
+            state = _end_forgotten(state, item)
+        elif item.end is None and not is_current(item.protocol):
+            state = _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
+        elif item.proof is None and item.end is None:
+            state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
+        elif item.end is None and (listed := board.studies.get(item.study)) and listed.stop:
+            state = _set(state, _end(item, Status(item.study, "withdrawn", "its proposer stopped the study")))
+    if has_forgotten(state, board):
+        return state
+    unanswered = list_unanswered(state, board, now_s)
+    known_before = len(state.participations)
+    for study in unanswered:
+        if refusal := find_refusal(site, state, study):
+            state = decline(state, study, refusal)
+        elif study.id in site.checks and _has_its_turn(state, board, study):
+            # Its check was not compared with the consents of this call, so other patients wait for the next one.
+            new = (item for item in state.participations[known_before:] if item.consent)
+            if all(item.cohort == describe_cohort(site.checks[study.id]) for item in new):
+                state = _answer(site, state, board, study, now_s)
+    return _use_approvals(site, state, board, {study.id for study in unanswered})
+
+
+def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
+    """Return the studies that need a check. Foreign code runs only once it is approved (STUDY-18)."""
+    waiting = [
+        study
+        for study in list_unanswered(state, board, now_s)
+        if _has_its_turn(state, board, study)
+        and not find_refusal(site, state, study)
+        and (
+            not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s)
+        )
+    ]
+    current = (item for item in state.participations if is_current(item.protocol))
+    running = (item for item in current if item.proof and not item.end and item.study in board.studies)
+    again = [
+        board.studies[item.study].proposed for item in running if state.find_approval(item.study) or not item.has_chain
+    ]
+    return again + waiting
+
+
+def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: int) -> SiteState:
+    """Return the state after a steward's approval. A repeated one changes nothing. **Raises** DataError if refused."""
+    if (before := state.find(study_id)) is not None and before.end is None:
+        return state
+    study = next((item for item in list_unanswered(state, board, now_s) if item.id == study_id), None)
+    if study is None:
+        raise DataError(f"no study with the digest {study_id.hex()[:12]} waits for this site's answer")
+    needs_slot = bool(study.proposal.rounds) and _has_its_turn(state, board, study)
+    if problem := find_refusal(site, state, study) or find_obstacle(site, state, board, needs_slot=needs_slot):
+        raise DataError(problem)
+    # Only the first open study of a series is checked when a steward approves them all.
+    alike = (key for key, other in board.studies.items() if key == study_id or _is_same_series(study, other.proposed))
+    return approve_data(state, study_id, [site.checks[key] for key in alike if key in site.checks])
+
+
+def approve_data(state: SiteState, study_id: bytes, shown: Iterable[Check]) -> SiteState:
+    """Return the state in which a study may use the data that passes its next check, also if it has started.
+
+    The steward accepts the warnings of the checks ``shown``.
+    """
+    topics = {item.topic for check in shown for item in check.findings if item.level == "warning"}
+    approval = Approval(study_id, tuple(sorted(topics)))
+    return state if state.find_approval(study_id) else replace(state, approved=(*state.approved, approval))
+
+
+def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> Wait:
+    """Return what an unanswered study waits for at this site."""
+    check = site.checks.get(study.id)
+    rules = _list_rules(site, state, board, study, now_s)
+    if not state.find_approval(study.id) and not (rules and (check is None or _accepts(rules, check, state, study))):
+        return "steward"
+    return "check" if check is None and _has_its_turn(state, board, study) else "turn"
+
+
+def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> SiteState:
+    """Return the state after the check of an unanswered study."""
+    check = site.checks[study.id]
+    dataset = study.proposal.dataset
+    is_free = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
+    if (approval := state.find_approval(study.id)) is not None:
+        if not (approval.covers(check) and is_free):  # the steward can fix an error, and approve again
+            return state
+        state = replace(state, pauses={name: cause for name, cause in state.pauses.items() if name != dataset})
+        return _set(
+            state, replace(_build_participation(site, state, board, study), approved_code=_name_approval(state, study))
+        )
+    rules = _list_rules(site, state, board, study, now_s)
+    if rules and any(item.topic not in WITHOUT_VALUES for item in check.doubts):
+        state = replace(state, pauses={**state.pauses, dataset: study.proposal.name})
+    if rules and check.error:
+        return decline(state, study, describe_misfit(check.error))
+    if is_free and _accepts(rules, check, state, study):
+        return _set(state, _build_participation(site, state, board, study))
+    return state
+
+
+def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[bytes]) -> SiteState:
+    """Return the state in which approved data has replaced changed data, and only pending approvals remain."""
+    pending = []
+    for approval in state.approved:
+        study = approval.study
+        item = state.find(study)
+        check = site.checks.get(study)
+        is_open = study in unanswered if item is None else item.end is None
+        if not is_open or (check is not None and not approval.covers(check)):
+            continue
+        if item is None or check is None or study not in board.studies:
+            pending.append(approval)
+        elif item.consent and item.consent.validator and not may_validate(site.policy.datasets[item.dataset], check):
+            state = _set(state, _end(item, Status(study, "failed", "its data changed, so it cannot validate any more")))
+        else:
+            exposure = find_exposure(state, board, board.studies[study].proposed, check.data)
+            state = _set(state, replace(item, data=check.data, cohort=describe_cohort(check), exposure=exposure))
+    return replace(state, approved=tuple(pending))
+
+
+def _is_same_series(first: ProposedStudy, second: ProposedStudy) -> bool:
+    series = first.proposal.series
+    return bool(series) and (series, first.proposer) == (second.proposal.series, second.proposer)
+
+
+def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
+    """Return whether the earlier studies of its series have ended here.
+
+    Sites that filled their slots with different studies of a series would wait for each other.
+    """
+    for other in board.studies.values() if study.proposal.series else ():
+        if other.proposed.id == study.id:
+            break
+        item = state.find(other.proposed.id)
+        is_pending = other.is_open if item is None else item.end is None
+        if is_pending and _is_same_series(study, other.proposed):
+            return False
+    return True
+
+
+def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
+    """Return the state in which the site has declined or left a study. Leaving also revokes the code's approval.
+
+    **Raises** DataError if the reason is not one line.
+    """
+    item = state.find(study.id) or _reserve(study, _get_name(state, study))
+    state = _set(state, _end(item, Status(study.id, "withdrawn" if item.consent else "declined", reason)))
+    for other in state.participations if item.consent else ():
+        if (other.dataset, other.approved_code) == (item.dataset, _name_approval(state, study)):
+            state = _set(state, replace(other, approved_code=""))
+    return state
+
+
+def settle(state: SiteState, end: Status, published: int | None) -> SiteState:
+    """Return the state after a study's nodes have stopped for good. An earlier final status stays.
+
+    ``published`` is the number of updates by the trainer's own disk, or None if that is unknown. The chain's number
+    will not do, because Kafka's operator can read updates and then drop them.
+
+    **Raises** DataError if the study has not started here, or the status is not final.
+    """
+    item = state.find(end.study)
+    if item is None or item.proof is None or end.state == "running":
+        raise DataError("only a study that has started here can be settled, and only with a final status")
+    return _set(state, replace(_end(item, end), updates=item.updates if published is None else published))
+
+
+def finish(state: SiteState, report: Report, published: int | None, now_s: int) -> SiteState:
+    """Return the state after the site has measured a running study's result. See ``settle``."""
+    state = settle(state, Status(report.study, "finished"), published)
+    item = next(item for item in state.participations if item.study == report.study)
+    return _set(state, replace(item, finished_s=now_s, report=report))
+
+
+def find_exposure(state: SiteState, board: Board, study: ProposedStudy, data: str = "") -> Exposure:
+    """Return what a study's model has seen at the site, if its data set has the digest ``data`` (STUDY-20)."""
+    name = _get_name(state, study)
+    earlier = [item.proposed for item in board.list_earlier(study) if name in item.trainers]
+
+    def is_divided_alike(other: ProposedStudy) -> bool:
+        item = state.find(other.id)
+        is_same_data = item and item.data == data and not (item.report and item.report.has_changed_data)
+        return bool(is_same_data) and (_name_code(other), other.proposal.seed) == (
+            _name_code(study),
+            study.proposal.seed,
+        )
+
+    return Exposure(not earlier and name not in study.proposal.trainers, not all(map(is_divided_alike, earlier)))
+
+
+def record_crash(state: SiteState, study: bytes) -> SiteState:
+    """Return the state in which a running study has failed because its nodes keep ending. See ``find_pause``."""
+    state = settle(state, Status(study, "failed", "its nodes keep failing; the site's operator has the details"), None)
+    return _set(state, replace(next(item for item in state.participations if item.study == study), has_crashed=True))
+
+
+def find_pause(state: SiteState, dataset: str) -> str | None:
+    """Return the study after which a data set has no standing consent until a steward approves one (STUDY-9).
+
+    A proposer can choose a schema that fits only if no row has a certain value. So each failed check and each crash
+    tells it something about the data, without any noise.
+    """
+    if dataset in state.pauses:
+        return state.pauses[dataset]
+    for item in reversed(state.participations):
+        if item.dataset == dataset and (item.has_crashed or item.approved_code):
+            return item.name if item.has_crashed else None
+    return None
+
+
+def describe_departures(study: StartedStudy, board: Board) -> str | None:
+    """Return why a running study can get no further block, because sites have left it, or None (STUDY-13)."""
+    statuses = board.studies[study.proposed.id].statuses if study.proposed.id in board.studies else {}
+    states = {name: statuses[name].state for name in study.trainers if name in statuses}
+    gone = {name for name, state in states.items() if state not in ("running", "finished")}
+    validators = study.validator_addresses
+    for role, left, needed in (
+        ("sites", len(study.trainers) - len(gone), study.proposed.proposal.min_sites),
+        ("validators", len(validators.keys() - gone), get_quorum(len(validators))),
+    ):
+        if left < needed:
+            return f"without {', '.join(sorted(gone))}, the study has {left} of the {needed} {role} that it needs"
+    return None
+
+
+def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participation]:
+    """Return the finished studies whose validator must still serve the model to slower sites (STUDY-13)."""
+    serving = {}
+    for item in sorted(state.participations, key=lambda item: item.finished_s):  # of one slot, the newest counts
+        study = board.studies.get(item.study)
+        if item.consent and item.consent.validator and item.finished_s and now_s < item.finished_s + SERVE_S:
+            ended = {name for name, status in (study.statuses if study else {}).items() if status.state != "running"}
+            if study and study.started and study.started.consents.keys() - ended:
+                serving[item.consent.slot] = item
+    running = _list_slots(item for item in state.participations if item.proof)
+    return [item for slot, item in serving.items() if slot not in running]
+
+
+def restore_account(policy: SitePolicy, state: SiteState, board: Board) -> SiteState:
+    """Return the state in which all consents that only the board remembers are ended, and charged in full."""
+    for study, name, consent in list(_list_forgotten(state, board)):
+        item = replace(_reserve(study, name), consent=consent)
+        dataset = policy.datasets.get(item.dataset)
+        if consent.validator and (dataset is None or dataset.validation in (None, dataset.path)):
+            item = replace(item, is_scored_on=True)
+        state = _end_forgotten(state, item)
+    return state
+
+
+def _has_used(state: SiteState, study: BoardStudy | None) -> bool:
+    """Return whether the site has published a status in a study that started with it.
+
+    It stores its state first. So if the consent is still unused there, the state comes from a backup.
+    """
+    if study is None or study.started is None:
+        return False
+    name = _get_name(state, study.proposed)
+    return name in study.started.consents and name in study.statuses
+
+
+def _end_forgotten(state: SiteState, item: Participation) -> SiteState:
+    """Return the state in which a study has ended without returning any privacy."""
+    if item.is_exact:  # later checks cannot compare their patients with those whose figures it has published
+        state = replace(state, pauses={**state.pauses, item.dataset: item.name})
+    return _set(state, replace(item, end=Status(item.study, "withdrawn", "the site lost its state")))
+
+
+def list_running(state: SiteState) -> list[StartedStudy]:
+    """Return the studies that must run. No other chain may train or score at the site."""
+    proofs = (item.proof for item in state.participations if item.proof is not None and item.end is None)
+    return [read_proof(proof, state.federation.id) for proof in proofs]
+
+
+def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[BoardRecord]:
+    """Yield the site's consents, reports and statuses that the board lacks."""
+    for item in state.participations:
+        study = board.studies.get(item.study)
+        body = None if study is None else _find_unpublished(item, study, state.key)
+        if body is not None:
+            yield sign_record(site.identity, state.federation.id, body)
+
+
+def _find_unpublished(item: Participation, study: BoardStudy, key: bytes) -> Consent | Report | Status | None:
+    card = study.proposed.version.find_card(key)
+    if card is None:  # the study knows only the site's former key
+        return None
+    name = card.name
+    if name in study.statuses and study.statuses[name].state != "running":
+        return None
+    if item.proof is not None:
+        if study.started is None or name not in study.started.consents:
+            return None
+        if item.report is not None and name not in study.reports:  # after the final status, it would be late
+            return item.report
+        return item.end or (None if name in study.statuses else Status(item.study, "running"))
+    return item.end or (item.consent if study.is_open and name not in study.consents else None)
+
+
+def _follow(state: SiteState, item: Participation, study: BoardStudy | None, now_s: int) -> Participation:
+    """Return an unused consent after the board's news: used for the Start, given up, or as it was."""
+    if now_s >= item.expires_s:
+        reason = "the consent has expired"
+    elif study is None or study.is_open:
+        return item
+    elif study.started is None or study.stop is not None:
+        reason = "the study was cancelled"
+    elif study.started.consents.get(study.proposed.version.get_card(state.key).name) != item.consent:
+        reason = "the study started without this site"
+    elif not _has_only_members(study.started, state.federation):
+        reason = "a site of the study is no longer a member"
+    else:
+        return replace(item, proof=build_proof(state.federation, study.started))
+    return _end(item, Status(item.study, "withdrawn", reason))
+
+
+def _has_only_members(study: StartedStudy, federation: FederationFile) -> bool:
+    names = {study.proposed.proposer, *study.consents}
+    return all(federation.newest.find_card(card.key) for card in study.proposed.version.cards if card.name in names)
+
+
+def _end(item: Participation, status: Status) -> Participation:
+    """Return the ended participation. It costs nothing if no chain has started."""
+    validate_text("the reason", status.reason)
+    if item.end is not None:
+        return item
+    return replace(item, end=status) if item.proof else replace(item, end=status, updates=0, is_scored_on=False)
+
+
+def _reserve(study: ProposedStudy, name: str) -> Participation:
+    proposal = study.proposal
+    noise = proposal.genesis.params.privacy.noise
+    updates = proposal.rounds if name in proposal.trainers else 0
+    expires_s = min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1)
+    item = Participation(study.id, proposal.name, proposal.dataset, noise, updates, expires_s)
+    return replace(item, is_scored_on=not updates, has_chain=bool(proposal.rounds), protocol=proposal.genesis.version)
+
+
+def _describe_old(protocol: int) -> str:
+    return f"the study has {describe_protocol(protocol)}"
+
+
+def _build_participation(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> Participation:
+    dataset = site.policy.datasets[study.proposal.dataset]
+    check = site.checks[study.id]
+    card = study.version.get_card(state.key)
+    item = _reserve(study, card.name)
+    validates = bool(card.address and item.updates) and may_validate(dataset, check)
+    trainer = Identity.from_seed(derive_node_seed(site.identity, study.id, "trainer")).public_key
+    validator = Identity.from_seed(derive_node_seed(site.identity, study.id, "validator")).public_key
+    slot = next(slot for slot in count() if slot not in _list_slots(state.participations)) if item.has_chain else 0
+    return replace(
+        item,
+        consent=Consent(study.id, trainer, validator if validates else None, slot),
+        is_scored_on=item.is_scored_on or (validates and dataset.validation_path == dataset.path),
+        data=check.data,
+        cohort=describe_cohort(check),
+        exposure=find_exposure(state, board, study, check.data),
+    )
+
+
+def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> list[Rule]:
+    """Return the rules of standing consent that a proposal matches."""
+    name = study.proposal.dataset
+    dataset = site.policy.datasets.get(name)
+    if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
+        return []
+    if not is_current(study.proposal.genesis.version):
+        return []
+    approval = (name, _name_approval(state, study))
+    is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
+    return [
+        rule
+        for rule in dataset.approve
+        if rule.matches(study, _get_name(state, study), dataset.delta, is_reviewed=is_reviewed)
+        and _is_start_agreed(board, study, rule.min_sites)
+    ]
+
+
+def _is_start_agreed(board: Board, study: ProposedStudy, min_sites: int) -> bool:
+    """Return whether so many sites have reported the earlier model, because chosen weights can probe the data."""
+    start = study.proposal.start
+    earlier = board.find_study(start.study) if start else None
+    reports = () if earlier is None else earlier.reports.values()
+    return start is None or sum(report.model == study.proposal.start_digest for report in reports) >= min_sites
+
+
+def _accepts(rules: Iterable[Rule], check: Check, state: SiteState, study: ProposedStudy) -> bool:
+    """Return whether one of the matching rules also accepts what the check has found."""
+    is_plain = _get_name(state, study) in study.proposal.trainers and not study.proposal.genesis.params.privacy.noise
+    return not check.doubts and any(not is_plain or check.trained >= rule.min_examples for rule in rules)
+
+
+def _name_code(study: ProposedStudy) -> str:
+    """The task's name and the schema count too, because they choose what runs and which columns it reads."""
+    genesis = study.proposal.genesis
+    return f"{genesis.code.hex()} {sha256(study.proposal.schema).hexdigest()} {genesis.task}"
+
+
+def _name_approval(state: SiteState, study: ProposedStudy) -> str:
+    """A steward who lets the site measure has not agreed to publish updates."""
+    return ("" if _get_name(state, study) in study.proposal.trainers else "only to measure ") + _name_code(study)
+
+
+def _list_slots(participations: Iterable[Participation]) -> set[int]:
+    return {item.consent.slot for item in participations if item.consent and item.has_chain and item.end is None}
+
+
+def _get_name(state: SiteState, study: ProposedStudy) -> str:
+    return study.version.get_card(state.key).name
+
+
+def _list_own_names(state: SiteState, board: Board) -> set[str]:
+    """A site that loses its disk gets a new key, but keeps its name and its patients."""
+    return {card.name for version in board.federation.versions if (card := version.find_card(state.key))}
+
+
+def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedStudy, str, Consent]]:
+    known = {item.study for item in state.participations if item.consent is not None}
+    names = _list_own_names(state, board)
+    for study in board.studies.values():
+        for name, record in study.consents.items():
+            if name in names and study.proposed.id not in known:
+                yield study.proposed, name, decode_body(Consent, record)
+
+
+def _set(state: SiteState, item: Participation) -> SiteState:
+    by_study = {each.study: each for each in (*state.participations, item)}
+    return replace(state, participations=tuple(by_study.values()))

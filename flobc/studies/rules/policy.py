@@ -1,0 +1,168 @@
+"""A site's own file: its slots, its data sets with their budgets, and its rules of standing consent (STUDY-9)."""
+
+from __future__ import annotations
+
+import functools
+from os.path import normpath
+from pathlib import PurePath
+from typing import Annotated, Literal, Self
+
+from pydantic import Field, model_validator
+
+from flobc.config.file_validation import FileModel, parsed, read_model
+from flobc.config.value_types import choice, device, number, switch, text, whole
+from flobc.config.yaml_loader import parse_document
+from flobc.learning.data.disclosure import FEWEST_PERSONS
+from flobc.learning.privacy.accountant import get_epsilon
+from flobc.learning.task_api.train_settings import decode_train_settings
+from flobc.protocol.params import PICO, PrivacyParams
+from flobc.studies.rules.allowed_hosts import ALLOWED_HOST
+from flobc.study_proof.proposals import ProposedStudy
+
+FEWEST_EXAMPLES = 256
+"""An update from few examples reveals them (`flobc docs leakage`). The default training takes just as many."""
+MEAN = "weighted_mean"
+"""The only aggregation rule that uses all updates. Others may make a step from a single site's."""
+FEWEST_VALIDATORS = 2
+"""The default minimum, because a single validator decides alone."""
+
+
+_DEVICE = device()
+
+
+class Rule(FileModel):
+    """Conditions under which a site consents without its steward. Without ``from``, any member may propose."""
+
+    proposers: tuple[Annotated[str, parsed(text("a member's name"))], ...] = Field((), validation_alias="from")
+    code: Annotated[Literal["none", "approved-before"], parsed(choice("none", "approved-before"))] = "none"
+    # Of two sites, each can compute the other's updates from the models.
+    min_sites: Annotated[int, parsed(whole(1))] = 3
+    min_validators: Annotated[int, parsed(whole(1))] = FEWEST_VALIDATORS
+    min_examples: Annotated[int, parsed(whole(0))] = FEWEST_EXAMPLES
+    # Each round reveals more, and a study holds its slot until the last one.
+    max_rounds: Annotated[int, parsed(whole(1))] = 200
+    max_epsilon: Annotated[float | None, parsed(number(above=True))] = None
+
+    def matches(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> bool:
+        """Return whether all conditions on the proposal hold at this site.
+
+        ``is_reviewed``: a steward has approved this code for this data set.
+        """
+        return (
+            ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
+            and (is_reviewed if self.code == "approved-before" else not study.has_foreign_code)
+            # Two sets of criteria can differ by one patient.
+            and not (study.options and study.options.where)
+            # Sites that train alone can choose the model, and chosen weights can probe the data.
+            and (not study.proposal.rounds or study.proposal.min_sites >= self.min_sites)
+            and (self._matches_training(study, delta) if site in study.proposal.trainers else self.max_epsilon is None)
+        )
+
+    def _matches_training(self, study: ProposedStudy, delta: float) -> bool:
+        proposal = study.proposal
+        params = proposal.genesis.params
+        # At the site's delta, because the proposer could choose one at which any epsilon looks small.
+        epsilon = get_epsilon(PrivacyParams(params.privacy.noise, delta=round(delta * PICO)), proposal.rounds)
+        training = decode_train_settings(proposal.genesis.training)
+        reads_all = bool(params.privacy.noise or training.epochs)
+        return (
+            (params.payloads == "encrypted" or params.secure_aggregation)
+            and not proposal.keep_updates
+            and params.aggregation.rule == MEAN
+            # With one huge size, a site would control the model, and the public models would reveal its updates.
+            and proposal.sizes == study.approved_sizes
+            and params.weights.weight_by != "claims"
+            and not proposal.known_to_differ
+            and proposal.min_validators >= self.min_validators
+            and (reads_all or training.fewest_examples >= self.min_examples)
+            and proposal.rounds <= self.max_rounds
+            and (self.max_epsilon is None or (epsilon is not None and epsilon <= self.max_epsilon))
+        )
+
+
+class DatasetPolicy(FileModel):
+    """A data set. ``epsilon`` at ``delta`` is its budget for all studies; ``validation`` is other data to score on.
+
+    Nothing that the site publishes about it describes fewer than ``min_patients`` persons (STUDY-17). With
+    ``require_secure_aggregation``, it trains only in studies that mask its updates (STUDY-10).
+    """
+
+    path: Annotated[str, parsed(text("a path"))]
+    validation: Annotated[str | None, parsed(text("a path"))] = None
+    epsilon: Annotated[float | None, parsed(number(above=True))] = None
+    delta: Annotated[float, parsed(number(1 / PICO, 0.1))] = PrivacyParams().delta / PICO
+    min_patients: Annotated[int, parsed(whole(1))] = FEWEST_PERSONS
+    require_secure_aggregation: Annotated[bool, parsed(switch(True, False))] = False
+    approve: tuple[Rule, ...] = ()
+
+    @model_validator(mode="after")
+    def _check_threshold(self) -> Self:
+        if self.min_patients == 2:
+            raise ValueError("has min_patients 2, but a hidden count could then only be 1; use at least 3.")
+        return self
+
+    @property
+    def validation_path(self) -> str | None:
+        """What a validator may read. Its losses have no noise, so this is never data with a budget."""
+        return self.validation or (self.path if self.epsilon is None else None)
+
+
+class NodePolicy(FileModel):
+    """Where a site's trainer or validator computes: its ``device``, and the ``launcher`` that starts a script."""
+
+    device: Annotated[str | None, parsed(_DEVICE)] = None
+    launcher: Annotated[str | None, parsed(text("a command"))] = None
+
+    def list_variables(self) -> dict[str, str]:
+        """Return the settings of the node's service."""
+        return {f"FLOBC_{name.upper()}": value for name, value in self if value}
+
+
+class SitePolicy(FileModel):
+    """What a site's operator decides.
+
+    Attributes:
+        slots: How many studies run at once.
+        datasets: The data sets by name.
+        environment: Variables for the nodes of every study, which inherit almost none from the site.
+        trainer: The device and launcher of every study's trainer, and of its checks and exports.
+        validator: Those of its validator.
+        readable: Further paths that every study may read, such as a cache of pretrained models.
+        hosts: Further servers to which every study and job may connect, such as a hub of models.
+        sandbox: With ``none``, a machine runs approved code with all rights of the site.
+    """
+
+    slots: Annotated[int, parsed(whole(1, 1000))] = 1
+    datasets: dict[str, DatasetPolicy] = Field(default_factory=dict)
+    environment: dict[str, Annotated[str, parsed(text("a value"))]] = Field(default_factory=dict)
+    trainer: NodePolicy = NodePolicy()
+    validator: NodePolicy = NodePolicy()
+    readable: tuple[Annotated[str, parsed(text("a path"))], ...] = ()
+    hosts: tuple[Annotated[str, parsed(ALLOWED_HOST)], ...] = ()
+    sandbox: Annotated[Literal["bubblewrap", "none"], parsed(choice("bubblewrap", "none"))] = "bubblewrap"
+
+    @model_validator(mode="after")
+    def _check_budgets(self) -> Self:
+        paths = [path for item in self.datasets.values() for path in (item.path, item.validation) if path]
+        for name, item in self.datasets.items():
+            if item.epsilon is not None and sum(_overlap(item.path, path) for path in paths) > 1:
+                raise ValueError(f"has a second path to the data of {name}, which would evade its budget; remove it.")
+        return self
+
+    @model_validator(mode="after")
+    def _check_environment(self) -> Self:
+        for name in self.environment:
+            if name.upper() in ("FLOBC_HTTP_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"):
+                raise ValueError(f"sets {name} for studies, which connect through the site; set it for the site.")
+        return self
+
+
+def _overlap(first: str, second: str) -> bool:
+    shorter, longer = sorted(PurePath(normpath(path)) for path in (first, second))
+    return longer.is_relative_to(shorter)
+
+
+@functools.lru_cache  # a site reads its policy five times a second
+def parse_policy(name: str, content: str) -> SitePolicy:
+    """Return the policy in the YAML text of the file ``name``. **Raises** UsageError that names the line."""
+    return read_model(SitePolicy, *parse_document(name, content, "site's policy", "`flobc docs sites`"))

@@ -1,0 +1,134 @@
+"""Which members are online, from their signed heartbeats (STUDY-24).
+
+Each heartbeat has a random nonce, and repeats the nonces that its site has heard. A heartbeat that repeats one of this
+site's nonces was signed after this site drew it. So a replay proves nothing new, and no two clocks are compared.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Literal
+
+from flobc.errors import DataError, RemoteProtocolError
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.identity import Identity
+from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.studies.rules.reports import is_release
+from flobc.study_proof.federation import FederationFile
+from flobc.study_proof.records import BoardRecord, Heartbeat, decode_body, sign_record, verify_record
+from flobc.version import __version__
+
+HEARTBEAT_S = 10
+"""A repeated nonce is up to two such intervals old, which leaves most of ``OFFLINE_S`` for delays."""
+OFFLINE_S = 60
+"""A site that is restarted, or waits for another leader of Kafka, is back within this time."""
+_PAUSE_S = 3 * HEARTBEAT_S
+"""If this site has not heard its own heartbeat for so long, the silence of others proves nothing."""
+_NONCE_BYTES = 32
+
+
+@dataclass(frozen=True)
+class MemberPresence:
+    """A member's ``state``, and its release and ``protocol`` version if known. It is offline at least ``since_s``."""
+
+    state: Literal["online", "offline", "unknown"] = "unknown"
+    software: str = ""
+    since_s: int | None = None
+    protocol: int | None = None
+
+    def __str__(self) -> str:
+        if self.since_s is None:
+            return self.state
+        return f"offline since at least {datetime.fromtimestamp(self.since_s, UTC):%Y-%m-%d %H:%M} UTC"
+
+    def describe_release(self) -> str:
+        """Return the member's release and protocol version, or an empty text."""
+        return self.software and f"FLoBC {self.software}, protocol version {self.protocol}"
+
+
+class Presence:
+    """One site's heartbeats, and what it has heard. Times are this site's, in seconds since 1970. Not thread-safe."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+        self._nonces: dict[bytes, int] = {}
+        self._last: dict[bytes, Heartbeat] = {}
+        self._newest: dict[bytes, Heartbeat] = {}
+        self._proven: dict[bytes, tuple[int, str, int | None]] = {}
+        self._answered: set[bytes] = set()
+        self._owes_answer = False
+        self._listening_since_s = 0
+        self._heard_self_s: int | None = None
+
+    def build_heartbeat(self, federation: FederationFile, now_s: int, *, is_retry: bool = False) -> bytes | None:
+        """Return the encoded record that is due now, if any. With ``is_retry``, it replaces a lost one."""
+        self._nonces = {nonce: at_s for nonce, at_s in self._nonces.items() if _is_within(at_s, now_s, OFFLINE_S)}
+        if not any(_is_within(at_s, now_s, HEARTBEAT_S) for at_s in self._nonces.values()):
+            self._nonces[secrets.token_bytes(_NONCE_BYTES)] = now_s
+            self._answered.clear()
+        elif not (self._owes_answer or is_retry):
+            return None
+        self._owes_answer = False
+        # A replay cannot displace a member's newest nonce. Its last one counts too, as its clock may have been reset.
+        heard = {each.nonce for each in (*self._newest.values(), *self._last.values())}
+        heartbeat = Heartbeat(next(reversed(self._nonces)), now_s, __version__, tuple(sorted(heard)))
+        return encode(sign_record(self._identity, federation.id, heartbeat))
+
+    def on_record(self, federation: FederationFile, data: bytes, now_s: int) -> None:
+        """Take any bytes from the topic. Only a member's valid heartbeat has an effect."""
+        try:
+            record = decode(BoardRecord, data)
+            if not (federation.newest.find_card(record.site) and verify_record(record, federation.id)):
+                return
+            heartbeat = decode_body(Heartbeat, record)
+        except (RemoteProtocolError, DataError):
+            return
+        if record.site != self._identity.public_key:
+            if is_release(heartbeat.software):
+                self._on_heartbeat(record.site, heartbeat, now_s)
+        elif (drawn_s := self._nonces.get(heartbeat.nonce)) is not None:
+            if not self._is_listening(now_s):
+                self._listening_since_s = now_s
+                self._heard_self_s = drawn_s
+            self._heard_self_s = max(drawn_s, self._heard_self_s or 0)
+
+    def describe_members(self, federation: FederationFile, now_s: int) -> dict[str, MemberPresence]:
+        """Return the presence of each member by name."""
+        return {card.name: self._describe(card.key, now_s) for card in federation.newest.cards}
+
+    def _on_heartbeat(self, key: bytes, heartbeat: Heartbeat, now_s: int) -> None:
+        self._last[key] = heartbeat
+        self._newest[key] = max(heartbeat, self._newest.get(key, heartbeat), key=lambda each: each.time_s)
+        drawn = [self._nonces[nonce] for nonce in heartbeat.heard if nonce in self._nonces]
+        was_online = self._is_online(key, now_s)
+        if drawn and (not was_online or max(drawn) >= self._proven[key][0]):
+            self._proven[key] = (max(drawn), heartbeat.software, heartbeat.protocol)
+        # A site that has just started gets an answer at once, but only one in each interval, whatever is replayed.
+        if not (drawn and was_online) and key not in self._answered:
+            self._answered.add(key)
+            self._owes_answer = True
+
+    def _is_online(self, key: bytes, now_s: int) -> bool:
+        return key in self._proven and _is_within(self._proven[key][0], now_s, OFFLINE_S)
+
+    def _is_listening(self, now_s: int) -> bool:
+        return self._heard_self_s is not None and _is_within(self._heard_self_s, now_s, _PAUSE_S)
+
+    def _describe(self, key: bytes, now_s: int) -> MemberPresence:
+        if key == self._identity.public_key:
+            return MemberPresence(
+                "online" if self._is_listening(now_s) else "unknown", __version__, None, PROTOCOL_VERSION
+            )
+        proven_s, software, protocol = self._proven.get(key, (0, "", None))
+        if self._is_online(key, now_s):
+            return MemberPresence("online", software, None, protocol)
+        since_s = max(proven_s if proven_s <= now_s else 0, self._listening_since_s)
+        if self._is_listening(now_s) and now_s >= since_s + OFFLINE_S:
+            return MemberPresence("offline", software, since_s, protocol)
+        return MemberPresence("unknown", software, None, protocol)
+
+
+def _is_within(start_s: int, now_s: int, length_s: int) -> bool:
+    return start_s <= now_s < start_s + length_s

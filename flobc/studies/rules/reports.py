@@ -1,0 +1,128 @@
+"""What the sites have signed about the end of a study: their reports and their final statuses (STUDY-21)."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Literal
+
+from flobc.errors import DataError
+from flobc.studies.results.figures import parse_figures
+from flobc.study_proof.documents import require, validate_text
+from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
+from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
+
+ReportDefect = Literal["forged", "malformed", "late", "of another model", "from a site without a part"]
+STRANGER = "an unknown site"
+_MAX_SOFTWARE = 40
+"""Characters of a release's number, with room for a suffix."""
+
+
+class IgnoredReportError(DataError):
+    """A report has no effect, because of its ``defect``."""
+
+    def __init__(self, defect: ReportDefect) -> None:
+        super().__init__(f"the report is {defect}")
+        self.defect = defect
+
+
+@dataclass(frozen=True, order=True)
+class IgnoredReport:
+    """A report in the name of ``site`` that a reader of the board has ignored. Nobody signs this."""
+
+    site: str
+    defect: ReportDefect
+
+    def __str__(self) -> str:
+        return f"A report in the name of {self.site} is ignored, because it is {self.defect}."
+
+
+@dataclass(frozen=True)
+class OutcomeProof:
+    """A started study, with the ``records`` of its Reports, its final Statuses and its Stop."""
+
+    study: StudyProof
+    records: tuple[BoardRecord, ...]
+    ignored: tuple[IgnoredReport, ...]
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What a valid ``OutcomeProof`` says, by the names of the sites."""
+
+    study: StartedStudy
+    reports: Mapping[str, Report]
+    statuses: Mapping[str, Status]
+    stop: Stop | None
+    ignored: tuple[IgnoredReport, ...]
+
+    @property
+    def awaited(self) -> tuple[str, ...]:
+        """The sites that take part, and have no final status yet."""
+        return tuple(name for name in self.study.consents if name not in self.statuses)
+
+
+def is_release(text: str) -> bool:
+    """Return whether another site's text can be shown as its release of FLoBC."""
+    return text.isprintable() and len(text) <= _MAX_SOFTWARE
+
+
+def read_report(study: StartedStudy, record: BoardRecord) -> Report:
+    """Return a site's report about this study. **Raises** IgnoredReportError."""
+    card = study.proposed.version.find_card(record.site)
+    if card is None or not verify_record(record, study.start.federation):
+        raise IgnoredReportError("forged")
+    if card.name not in study.consents:
+        raise IgnoredReportError("from a site without a part")
+    proposal = study.proposed.proposal
+    try:
+        report = decode_body(Report, record)
+        require(report.study == study.proposed.id and report.recomputed <= proposal.rounds, "it is of another study")
+        require(is_release(report.software), "it names no release")
+        require(bool(report.figures) != bool(report.gap), "it needs either figures or a reason")
+        require(not (report.is_external and card.name in study.trainers), "its site has trained")
+        if report.figures:
+            parse_figures(report.figures)
+            require(format_figures(json.loads(report.figures)) == report.figures, "its figures have another layout")
+    except DataError as error:
+        raise IgnoredReportError("malformed") from error
+    is_expected = report.model is not None if proposal.rounds else report.model == proposal.start_digest
+    if not is_expected:
+        raise IgnoredReportError("of another model")
+    return report
+
+
+def find_reported_model(reports: Mapping[str, Report]) -> bytes | None:
+    """Return the model that more than half of the reports name, or None. A chain, if present, decides instead."""
+    counts = Counter(report.model for report in reports.values())
+    return next((model for model, count in counts.items() if 2 * count > len(reports)), None)
+
+
+def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Outcome:
+    """Return what the sites have signed. Without an id, the proof's federation is trusted. **Raises** UsageError."""
+    study = read_proof(proof.study, federation_id)
+    proposed = study.proposed
+    require(len({(item.site, item.kind) for item in proof.records}) == len(proof.records), "a record is listed twice")
+    members = {card.name for card in proposed.version.cards}
+    require({item.site for item in proof.ignored} <= {*members, STRANGER}, "an ignored report names no member")
+    reports = {}
+    statuses = {}
+    stop = None
+    for record in proof.records:
+        name = proposed.version.get_card(record.site).name
+        what = f"the {record.kind.lower()} of {name}"
+        require(verify_record(record, study.start.federation), f"{what} is not the signed one")
+        require(record.study == proposed.id, f"{what} is of another study")
+        if record.kind == Report.__name__:
+            reports[name] = read_report(study, record)
+        elif record.kind == Stop.__name__:
+            require(name == proposed.proposer, "only its proposer can stop a study")
+            stop = decode_body(Stop, record)
+            validate_text(what, stop.reason)
+        else:
+            statuses[name] = decode_body(Status, record)
+            validate_text(what, statuses[name].reason)
+            require(statuses[name].state != "running", f"{what} is not final")
+    return Outcome(study, reports, statuses, stop, proof.ignored)

@@ -1,0 +1,1 @@
+"""The files through which a site's program and its users' commands talk. It may know all of ``studies``."""

@@ -1,0 +1,108 @@
+"""A site's log of all that it has published, and of who asked it for what (STUDY-22).
+
+The site writes an entry durably before it publishes. So the log may have something that never arrived, but nothing
+leaves that it lacks.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, Literal
+
+from pydantic import BaseModel, Field, ValidationError
+
+from flobc.study_proof.records import BoardRecord, Consent, Proposal, Report, Start, Status, Stop, decode_body
+
+AUDIT_LOG = "audit.jsonl"
+
+
+class Entry(BaseModel):
+    """One event.
+
+    Attributes:
+        id: What identifies it, so that it is logged once: the digest of a record, or the name of a request.
+        time_s: When it happened, in seconds since 1970.
+        event: Whether a person asked for something, or something left the site.
+        study: The study's name, if it concerns one.
+        author: The person, or else what made the site act.
+        summary: A few words.
+        content: All that has left, as far as it describes the site's data.
+    """
+
+    id: str
+    time_s: int
+    event: Literal["asked", "published"]
+    study: str = ""
+    author: str = "the site"
+    summary: str
+    content: dict[str, Any] = Field(default_factory=dict)
+
+
+class AuditLog:
+    """The file of a site's entries, one on each line. Methods **raise** OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._known = {entry.id for entry in read_entries(path.read_bytes())} if path.exists() else set()
+
+    def __contains__(self, identifier: str) -> bool:
+        return identifier in self._known
+
+    def add(self, entry: Entry) -> None:
+        """Append an entry durably, unless the log has it."""
+        if entry.id in self._known:
+            return
+        self._path.parent.mkdir(exist_ok=True)
+        with self._path.open("a+b") as file:
+            size = os.fstat(file.fileno()).st_size
+            is_torn = size and os.pread(file.fileno(), 1, size - 1) != b"\n"  # after a crash, or on a full disk
+            file.write((b"\n" if is_torn else b"") + entry.model_dump_json().encode() + b"\n")
+            file.flush()
+            os.fsync(file.fileno())
+        self._known.add(entry.id)
+
+
+def read_entries(data: bytes) -> Iterator[Entry]:
+    """Yield the entries of a log. An incomplete line is of an event that the site has logged again."""
+    for line in data.splitlines():
+        with suppress(ValidationError):
+            yield Entry.model_validate_json(line)
+
+
+def describe_record(record: BoardRecord) -> tuple[str, dict[str, Any]]:
+    """Return the summary and the content of an entry for one of the site's own records."""
+    if record.kind == Proposal.__name__:
+        return "proposal", describe_proposal(decode_body(Proposal, record))
+    if record.kind == Report.__name__:
+        report = decode_body(Report, record)
+        return "report" if report.figures else "report without figures", describe_body(report)
+    if record.kind == Status.__name__:
+        status = decode_body(Status, record)
+        return ": ".join(filter(None, (f"status {status.state}", status.reason))), {}
+    if record.kind == Stop.__name__:
+        return f"stop: {decode_body(Stop, record).reason}", {}
+    return {Consent.__name__: "consent", Start.__name__: "start"}.get(record.kind, "approval of other members"), {}
+
+
+def describe_proposal(proposal: Proposal) -> dict[str, Any]:
+    """Return all of a proposal that can come from a site's data, as JSON data."""
+    return {
+        "purpose": proposal.purpose,
+        "task": proposal.genesis.task,
+        "schema": proposal.schema.decode(errors="replace"),
+        "files": {name: content.decode() for name, content in proposal.files.items()},
+        "bytes_of_weights": len(proposal.start.vector) if proposal.start else 0,
+    }
+
+
+def describe_body(body: Report | Status | Stop) -> dict[str, Any]:
+    """Return a record's body as JSON data."""
+    data = {item.name: getattr(body, item.name) for item in fields(body)}
+    if isinstance(body, Report):
+        data["figures"] = json.loads(body.figures) if body.figures else None
+    return {name: value.hex() if isinstance(value, bytes) else value for name, value in data.items()}

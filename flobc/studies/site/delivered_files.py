@@ -1,0 +1,64 @@
+"""The model and the chain that a finished study leaves, at a site and in an export."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.analysis.delivered_model import choose_height
+from flobc.analysis.site_table import SiteTable, read_site_table
+from flobc.chain.block_checks import require_blocks
+from flobc.chain.readers import ChainReader
+from flobc.chain.readers.export import ExportReader
+from flobc.chain.verification import require_chain_id, verify_chain
+from flobc.errors import DataError, IncompleteError
+from flobc.model_export.folder import CHAIN
+from flobc.model_export.proof import verify_model
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.versions import is_current
+from flobc.studies.site.directory import MODEL
+from flobc.study_proof.chain_study import build_annotations
+from flobc.study_proof.proof import StartedStudy
+
+
+@dataclass(frozen=True)
+class VerifiedResult:
+    """The digest of a study's model. ``incomplete`` says why its files could not be compared with it."""
+
+    model: bytes
+    incomplete: IncompleteError | None
+
+
+def open_result_chain(path: Path) -> closing[ChainReader]:
+    """Open the chain that a study of this or an earlier release has delivered. **Raises** DataError."""
+    return closing(ExportReader(path, reads_earlier=True))
+
+
+def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
+    """Return the table of sites for the chain in a verified folder. **Raises** FlobcError."""
+    with open_result_chain(folder / CHAIN) as reader:
+        return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
+
+
+def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
+    """Verify a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
+    chain = get_chain_id(study.genesis)
+    incomplete = None
+    try:
+        height = verify_model(folder / MODEL, chain, study.start.federation).height
+    except IncompleteError as error:  # all else holds, but a library has converted the tensors
+        incomplete = error
+        height = error.height
+    with open_result_chain(folder / CHAIN) as reader:
+        require_chain_id(reader.genesis, chain)
+        if is_current(study.genesis.version):
+            verify_chain(reader, full=False)
+        else:
+            require_blocks(reader)
+        if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
+            raise DataError("The study's chain does not have exactly its rounds.")
+        if height != (best := choose_height(reader)):
+            raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
+        model = reader.require_block(height).header.model if height else study.genesis.initial_model
+    return VerifiedResult(model, incomplete)

@@ -1,0 +1,196 @@
+"""A site's directory: its keys, its policy, and the state that it must not forget.
+
+::
+
+    DIR/site.yaml             the policy               DIR/NAME.card        the public card
+    DIR/secrets.json          the secret keys          DIR/state.json       consents and the budget's account
+    DIR/requests/QUEUE/       what commands ask for    DIR/public/          what commands read, and the results
+    DIR/studies/NAME/         a running study          DIR/logs/NAME/       the logs of an ended one
+    DIR/jobs/NAME/            a running check          DIR/models/NAME/     large models that studies start from
+    DIR/updates/              updates for an auditor
+
+The policy and the secrets are also values of the site's Helm chart.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TypeVar
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.key_files import create_private_file
+from flobc.adapters.filesystem.site_requests import PUBLIC, REQUESTS
+from flobc.errors import DataError, UsageError
+from flobc.learning.data.party_files import new_directory, require_new
+from flobc.ports.sites import QUEUES
+from flobc.protocol.identity import SEED_BYTES, Identity
+from flobc.protocol.versions import is_unknown, require_current
+from flobc.studies.rules.consent import SiteState
+from flobc.studies.rules.policy import SitePolicy, parse_policy
+from flobc.study_proof.documents import decode_document, encode_document, explaining, validate_names
+from flobc.study_proof.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
+
+T = TypeVar("T")
+
+POLICY = "site.yaml"
+SECRETS = "secrets.json"
+RESULTS = "results"
+"""The public folder with the model and the chain of each finished study, by its name."""
+MODEL = "model"
+_POLICY_HEAD = """\
+# The site reads this file again whenever it changes. `flobc docs sites` describes all keys.
+slots: {slots}  # studies at once; each needs one port, counted from the card's
+"""
+_DATASET = """\
+  {name}:
+    path: {path}
+    # min_patients: 5  # nothing that the site publishes describes fewer
+    # require_secure_aggregation: true  # train only in studies that reveal only sums of the sites' updates
+    # epsilon: 8  # the privacy budget of all studies together
+    # Standing consent, such as {{code: none, from: [north], min_sites: 3}}. A steward decides about other studies.
+    approve: [{rules}]
+"""
+
+
+@dataclass(frozen=True)
+class SiteSecrets:
+    """A site's name, its signing key, and its key for TLS as PEM."""
+
+    name: str
+    identity: Identity = field(repr=False)
+    tls_key: str = field(repr=False)
+
+
+class SiteDirectory:
+    """The files of a site. On Kubernetes, the ``policy`` and the ``secrets`` lie in volumes of their own."""
+
+    def __init__(self, root: Path, policy: Path | None = None, secrets: Path | None = None) -> None:
+        self.root = root.absolute()
+        self.policy = policy or self.root / POLICY
+        self.secrets = secrets or self.root / SECRETS
+        self.public = self.root / PUBLIC
+        self.studies = self.root / "studies"
+        self.jobs = self.root / "jobs"
+        self.logs = self.root / "logs"
+        self._state = self.root / "state.json"
+
+    def load_secrets(self) -> SiteSecrets:
+        """Return the keys. Errors never quote the file. **Raises** DataError."""
+        try:
+            values = json.loads(self._read(self.secrets))["secrets"]
+            return SiteSecrets(values["name"], Identity.from_seed(bytes.fromhex(values["key"])), values["tlsKey"])
+        except (ValueError, KeyError, TypeError) as error:
+            raise DataError(f"{self.secrets} is damaged; restore it from a copy.") from error
+
+    def load_policy(self) -> SitePolicy:
+        """Return the policy. **Raises** UsageError that names the line."""
+        return parse_policy(str(self.policy), self._read(self.policy).decode(errors="replace"))
+
+    def read_state(self) -> SiteState | None:
+        """Return the state that this or an earlier release has stored, or None for a new site.
+
+        **Raises** UnknownVersionError if only a later release can continue it, and DataError if it is damaged.
+        """
+        if not self._state.exists():
+            return None
+        with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
+            state = decode_document(SiteState, self._read(self._state), str(self._state))
+        for item in state.participations:
+            if is_unknown(item.protocol):
+                require_current(item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}")
+        return state
+
+    def load_state(self, key: bytes, federation: FederationFile) -> SiteState:
+        """Return the stored state, or that of a new site. **Raises** UsageError if it is another site's."""
+        state = self.read_state() or SiteState(key, federation)
+        if (state.key, state.federation.id) != (key, federation.id):
+            raise UsageError(f"{self._state} is of another key or federation; give each site a directory of its own.")
+        return state
+
+    def save_state(self, state: SiteState) -> None:
+        """Store the state durably. **Raises** OSError."""
+        write_atomically(self._state, [encode_document(state)])
+
+    def list_models(self) -> list[Path]:
+        """Return the folders of the exported models from which a study can start."""
+        return [*self.public.glob(f"{RESULTS}/*/{MODEL}"), *self.root.glob("models/*")]
+
+    def _read(self, path: Path) -> bytes:
+        try:
+            return path.read_bytes()
+        except FileNotFoundError as error:
+            raise DataError(f"There is no {path}; create a site with: flobc site init NAME") from error
+        except OSError as error:
+            raise DataError(f"Cannot read {path}: {error.strerror}; check its permissions.") from error
+
+
+def create_site(
+    root: Path,
+    name: str,
+    address: str,
+    datasets: Mapping[str, str],
+    slots: int,
+    standing: Iterable[str] = (),
+    *,
+    sizes: Mapping[str, int] | None = None,
+) -> Card:
+    """Write a new site's directory, and return its card. ``standing`` has the ``code`` of each rule of consent.
+
+    ``datasets`` are the paths by name, and ``sizes`` are for the card. **Raises** UsageError, and then writes nothing.
+    """
+    require_new(root)
+    seed = secrets.token_bytes(SEED_BYTES)
+    keys = SiteSecrets(name, Identity.from_seed(seed), create_tls_key())
+    card = create_card(keys, address, {**dict.fromkeys(datasets, 0), **(sizes or {})})
+    rules = ", ".join(f"{{code: {code}}}" for code in standing)
+    # In quotes, because Helm would read a name such as "no" as a truth value.
+    listed = "".join(_DATASET.format(name=_quote(key), path=_quote(datasets[key]), rules=rules) for key in datasets)
+    with new_directory(root) as folder:
+        values = {"secrets": {"name": name, "key": seed.hex(), "tlsKey": keys.tls_key}}
+        create_private_file(folder / SECRETS, "key", json.dumps(values, indent=2) + "\n")
+        (folder / POLICY).write_text(_POLICY_HEAD.format(slots=slots) + (listed and f"datasets:\n{listed}"))
+        save_card(folder, card)
+        for queue in QUEUES:
+            (folder / REQUESTS / queue).mkdir(parents=True)
+    return card
+
+
+def _quote(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)
+
+
+def create_card(keys: SiteSecrets, address: str, sizes: Mapping[str, int]) -> Card:
+    """Return a site's card with a new certificate. ``sizes`` has every data set, with 0 if it states no size.
+
+    **Raises** UsageError if a name or the address is invalid.
+    """
+    datasets = [f"{name}={size}" if size else name for name, size in sizes.items()]
+    with explaining("The site cannot have this card"):
+        validate_names(*sizes)
+        certificate = create_certificate(keys.tls_key, keys.name, address, datetime.now(UTC))
+        return build_card(keys.identity, keys.name, certificate, address, datasets)
+
+
+def get_card_path(root: Path, name: str) -> Path:
+    """Return where a site's card is stored."""
+    return root / f"{name}.card"
+
+
+def save_card(root: Path, card: Card) -> None:
+    """Write a site's card. **Raises** OSError."""
+    write_atomically(get_card_path(root, card.name), [encode_document(card)])
+
+
+def load_document(cls: type[T], path: Path) -> T:
+    """Return the unchecked card or federation file that a user has named. **Raises** DataError."""
+    try:
+        data = path.read_bytes()
+    except OSError as error:
+        raise DataError(f"Cannot read {path}: {error.strerror}; check the path and its permissions.") from error
+    with explaining(f"{path.name} is no {'card' if cls is Card else 'federation file'}", "ask its author for a copy"):
+        return decode_document(cls, data, path.name)

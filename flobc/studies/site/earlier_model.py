@@ -1,0 +1,97 @@
+"""The model from which a proposal starts, with the task that goes with it (STUDY-19)."""
+
+from __future__ import annotations
+
+import json
+import logging
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+
+from flobc.errors import UsageError
+from flobc.learning.data.table_encoding import FORMAT, TableEncoding, read_encoding
+from flobc.learning.data.task_uri import ENCODING, PREFIX, TaskUri, parse_data_name
+from flobc.model_export.folder import MANIFEST, VECTOR, is_model_folder
+from flobc.model_export.proof import verify_model
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis
+from flobc.study_proof.proposals import ProposedStudy
+from flobc.study_proof.records import MAX_RECORD_BYTES, EarlierModel, Proposal
+
+_FREE = ("path", "where", "class_weight")
+"""The options of a task that do not change its model."""
+_RECORD_BYTES = 1000
+"""Room for a record's key and signature, and for the names in a series."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Origin:
+    """A verified model, with the ``genesis`` of its chain.
+
+    Attributes:
+        vector: Its coordinates, or no bytes if no record could hold them.
+        encoding: How it reads a table, if it does.
+        study: The study of this federation that delivered it, if one did.
+        trainers: The sites that trained in that study.
+    """
+
+    genesis: Genesis
+    digest: bytes
+    vector: bytes
+    encoding: TableEncoding | None
+    study: ProposedStudy | None
+    trainers: tuple[str, ...]
+
+
+def load_origin(folder: Path, federation_id: bytes) -> Origin:
+    """Return the model in an exported folder. **Raises** UsageError, VerificationError."""
+    if not is_model_folder(folder):
+        raise UsageError(
+            f"{folder.name} is neither a study nor a model's folder; write one with: flobc model export --out FOLDER"
+        )
+    report = verify_model(folder)
+    manifest = json.loads((folder / MANIFEST).read_bytes())
+    encoding = manifest.get(ENCODING, {})
+    study = report.study if report.study and report.study.start.federation == federation_id else None
+    return Origin(
+        genesis=report.genesis,
+        digest=bytes.fromhex(manifest["model_digest"]),
+        vector=(folder / VECTOR).read_bytes() if (folder / VECTOR).stat().st_size < MAX_RECORD_BYTES else b"",
+        encoding=read_encoding(encoding, folder.name) if encoding.get("format") == FORMAT else None,
+        study=None if study is None else study.proposed,
+        trainers=() if study is None else study.trainers,
+    )
+
+
+def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
+    """Return the model's own task, with the options ``asked`` that may differ. **Raises** UsageError for others."""
+    kind, _, rest = origin.genesis.task.partition(":")
+    if kind != PREFIX:
+        raise UsageError(f"The earlier model has the task {origin.genesis.task}; name it after the study's name.")
+    known = replace(parse_data_name(rest), partition_by="", start_from="")
+    given = {item.name: getattr(asked, item.name) for item in fields(asked) if getattr(asked, item.name)}
+    for name, value in given.items():
+        fixed = origin.encoding.label.name if name == "label" and origin.encoding else getattr(known, name)
+        if name not in _FREE and value != fixed:
+            raise UsageError(f"The earlier model decides --{name.replace('_', '-')}; leave it out.")
+    return replace(known, **{name: given[name] for name in _FREE if name in given})
+
+
+def start_from(proposal: Proposal, origin: Origin) -> Proposal:
+    """Return the proposal with this first model. **Raises** UsageError if its task has another model."""
+    if proposal.genesis.model != origin.genesis.model:
+        raise UsageError(
+            "The earlier model has other tensors, or reads its data otherwise, than the study's; use the task and the "
+            "version of FLoBC with which it was trained."
+        )
+    fits = origin.vector and len(encode(proposal)) + len(origin.vector) + _RECORD_BYTES <= MAX_RECORD_BYTES
+    if fits:
+        logger.warning("All members, and Kafka's operator, can read the earlier model in the proposal.")
+    else:
+        logger.warning(
+            "The earlier model is too large for a proposal. A site that has no part in its study needs a copy of its "
+            "folder in DIR/models."
+        )
+    start = EarlierModel(origin.study.proposal.name if origin.study else "", origin.vector if fits else b"")
+    return replace(proposal, genesis=replace(proposal.genesis, initial_model=origin.digest), start=start)

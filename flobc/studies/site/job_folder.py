@@ -1,0 +1,116 @@
+"""The folder through which a site and one job talk. A study's folder begins with the same input.
+
+::
+
+    input/job.json      what to do               work/check.json   what the job has found
+    input/proposal      the proposal
+    input/code/         its code and schema
+    input/models/       its earlier model
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from pydantic import BaseModel, ValidationError
+
+from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.adapters.filesystem.stores import get_model_name
+from flobc.errors import DataError
+from flobc.learning.user_code.importing import REQUIREMENTS
+from flobc.model_export.folder import MANIFEST, VECTOR
+from flobc.protocol.encoding import encode
+from flobc.studies.rules.checks import Check, build_failure
+from flobc.study_proof.proposals import SCHEMA
+from flobc.study_proof.records import MAX_RECORD_BYTES, Proposal
+
+JOB_PLAN = "job.json"
+PROPOSAL = "proposal"
+CODE = "code"
+MODELS = "models"
+CHECK = "check.json"
+MAX_FIGURES_BYTES = MAX_RECORD_BYTES * 9 // 10
+"""The rest of a record is for the other fields of a report, and for hidden cells, which may take more room."""
+
+
+class JobPlan(BaseModel):
+    """What a site adds to a proposal.
+
+    Attributes:
+        trains: Whether the site trains, and does not only measure.
+        is_external: Whether it measures on all rows, and not on the test rows.
+        has_validation: Whether the data set has separate data for a validator.
+        environment: Variables for the study's code.
+        variables: Further ones for the trainer and for the validator, by role.
+    """
+
+    trains: bool
+    is_external: bool
+    min_patients: int
+    has_validation: bool
+    environment: dict[str, str]
+    variables: dict[str, dict[str, str]] = {}
+
+    def choose_hardware(self, role: str) -> dict[str, str]:
+        """Return the variables with the device and the launcher of a role."""
+        defaults = {"FLOBC_DEVICE": "cpu", "FLOBC_LAUNCHER": ""}
+        chosen = defaults | dict(os.environ) | self.environment | self.variables.get(role, {})
+        return {name: chosen[name] for name in defaults}
+
+
+class JobFolder:
+    """The site's side of a job's folder. Methods **raise** OSError."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.input = root / "input"
+        self.work = root / "work"
+
+    def create(self, proposal: Proposal, plan: JobPlan, models: Iterable[Path]) -> None:
+        """Replace the folder of a job that does not run. See ``write_job_input``."""
+        self.remove()
+        self.root.parent.mkdir(0o700, exist_ok=True)
+        self.work.mkdir(parents=True)
+        write_job_input(self.input, proposal, plan, models)
+
+    def read_check(self) -> Check | None:
+        """Return what the job has found, or None if it has not finished."""
+        try:
+            data = read_regular(self.work / CHECK, MAX_FIGURES_BYTES)
+            return None if data is None else Check.model_validate_json(data)
+        except (DataError, OSError, ValidationError):  # the study's code may have put anything there
+            return build_failure("The file with the check's findings is damaged or too large.")
+
+    def remove(self) -> None:
+        """Delete the folder, with its exact counts."""
+        shutil.rmtree(self.root, ignore_errors=True)
+
+
+def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Iterable[Path]) -> None:
+    """Write a study's task. ``models`` are the site's exported models, of which one may be the study's first."""
+    code = {**proposal.files, SCHEMA: proposal.schema, REQUIREMENTS: "\n".join(proposal.requirements).encode()}
+    contents = {JOB_PLAN: plan.model_dump_json(indent=2).encode(), PROPOSAL: encode(proposal)}
+    for name, content in (contents | {f"{CODE}/{name}": content for name, content in code.items()}).items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(content)
+    if proposal.start is None:
+        return
+    digest = proposal.genesis.initial_model
+    (folder / MODELS).mkdir()
+    if proposal.start.vector:
+        (folder / MODELS / get_model_name(digest)).write_bytes(proposal.start.vector)
+    elif (source := _find_vector(digest, models)) is not None:
+        shutil.copyfile(source, folder / MODELS / get_model_name(digest))
+
+
+def _find_vector(digest: bytes, models: Iterable[Path]) -> Path | None:
+    for folder in models:
+        with suppress(OSError, ValueError, KeyError, TypeError):  # the job checks the digest, and names the remedy
+            if json.loads((folder / MANIFEST).read_bytes())["model_digest"] == digest.hex():
+                return folder / VECTOR
+    return None

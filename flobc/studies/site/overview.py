@@ -1,0 +1,365 @@
+"""The file in which a site tells its commands, and ``flobc doctor``, what it knows. It holds no secret."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from math import isfinite
+from typing import Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from flobc.analysis.site_table import SiteTable
+from flobc.learning.data.disclosure import FEWEST_PERSONS
+from flobc.ports.sites import Queue
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.versions import PROTOCOL_VERSION, is_readable
+from flobc.studies.results.figures import SiteFigures
+from flobc.studies.rules.board import Board, BoardStudy
+from flobc.studies.rules.checks import Finding
+from flobc.studies.rules.consent import (
+    Participation,
+    Site,
+    SiteState,
+    Wait,
+    compute_spent,
+    compute_spent_with,
+    find_pause,
+)
+from flobc.studies.rules.disclosure import release_figures
+from flobc.studies.rules.presence import MemberPresence
+from flobc.studies.site.study_folder import Progress
+from flobc.study_proof.federation import FederationFile, FederationVersion
+from flobc.study_proof.proof import read_proof
+from flobc.study_proof.proposals import ProposedStudy
+from flobc.study_proof.records import Kind, OtherVersion
+from flobc.version import __version__
+
+OVERVIEW = "overview.json"
+PROPOSALS = "proposals"
+"""The folder with each proposal's signed record, by its digest."""
+OUTCOMES = "outcomes"
+"""The folder with each started study's ``OutcomeProof``, by its digest."""
+_STALE_S = 120
+"""A running site writes its overview much more often, but may take this long to verify a large model."""
+
+Stage = Literal["proposed", "cancelled", "running", "finished", "stopped", "failed"]
+
+
+class _Model(BaseModel):
+    model_config = ConfigDict(frozen=True, ser_json_bytes="hex", val_json_bytes="hex")
+
+
+class Answer(_Model):
+    """What a site has said about a study: ``waiting``, ``consented``, ``left out``, or the state of its Status."""
+
+    state: str
+    reason: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.state}: {self.reason}" if self.reason else self.state
+
+
+_NONE = Answer(state="not invited")
+_BOUND = ("consented", "running", "finished")
+
+
+class CheckView(_Model):
+    """A check's findings, and the number of ``patients`` in the study, which is 0 if an error came first.
+
+    While the study waits, ``figures`` has those that would leave the site, as far as they are known before it.
+    """
+
+    findings: tuple[Finding, ...]
+    patients: int
+    trained: int
+    figures: SiteFigures | None = None
+
+    @property
+    def error(self) -> Finding | None:
+        """The first finding that rules out consent."""
+        return next((item for item in self.findings if item.level == "error"), None)
+
+
+class StudyView(_Model):
+    """A study as this site sees it.
+
+    Attributes:
+        reason: Why the study was cancelled or stopped.
+        sites: The answer of each invited site. That of this site is from its own state.
+        epsilon_after: The data set's epsilon if this site consented, or None without noise or after its answer.
+        is_reviewed: Whether a steward of this site has approved the study's code.
+        progress: What the study's supervisor reports, or why it failed.
+        files: The paths of the results, below the study's folder in ``RESULTS``.
+        site_table: The table of sites, from the verified result or else from the supervisor.
+        waits_for: What this site's answer waits for. A running study waits too, if its data set has changed.
+        is_checking: Whether the site is about to try the study on its data, or does so now.
+        check: What the site has found then. It may quote the data.
+        trainers: The sites that train, or before the start those that may.
+        model: The digest of the model that most reports name.
+        reported: The sites whose reports this site has.
+        awaited: The sites that may still report.
+        ignored: Sentences about the reports that have no effect.
+        protocol: Its protocol version.
+    """
+
+    digest: bytes
+    name: str
+    proposer: str
+    dataset: str
+    rounds: int
+    stage: Stage
+    reason: str = ""
+    sites: dict[str, Answer]
+    chain: bytes | None = None
+    validators: tuple[str, ...] = ()
+    epsilon_after: float | None = None
+    is_reviewed: bool = False
+    progress: Progress | None = None
+    files: tuple[str, ...] = ()
+    site_table: SiteTable | None = None
+    kind: Kind = "training"
+    series: str = ""
+    waits_for: Wait | None = None
+    is_checking: bool = False
+    check: CheckView | None = None
+    trainers: tuple[str, ...] = ()
+    model: bytes | None = None
+    reported: tuple[str, ...] = ()
+    awaited: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+    protocol: int = PROTOCOL_VERSION
+
+    @property
+    def has_changed_data(self) -> bool:
+        """Whether the study has started, and waits until a steward accepts or restores its data set."""
+        return self.waits_for == "steward" and self.stage != "proposed"
+
+    def describe_stage(self) -> str:
+        """Return the stage in a few words, with the round if this site knows it."""
+        if self.stage == "running" and self.progress is not None and self.progress.height is not None:
+            return f"running, {self.progress.height} of {self.rounds} rounds done"
+        return self.stage
+
+
+class DatasetView(_Model):
+    """A data set with its ``budget``. ``spent`` includes what is reserved, and is None after any use without noise."""
+
+    path: str
+    budget: float | None
+    delta: float
+    spent: float | None
+    has_standing_consent: bool
+    min_patients: int = FEWEST_PERSONS
+
+
+class PendingChange(_Model):
+    """A next version of the federation, and the members that approve it."""
+
+    version: FederationVersion
+    approvers: tuple[str, ...]
+
+
+class Overview(_Model):
+    """What a site knows.
+
+    Attributes:
+        release: The site's release of FLoBC. Commands of another release may be unable to read the rest.
+        time_s: When the site wrote this, in seconds since 1970, or 0 after it has stopped.
+        has_board: Whether the site has read the board to its end.
+        members: Who is online, by name.
+        obstacle: Why the site can consent to nothing at present.
+        other_versions: The studies that this release cannot read.
+        ignored: How many records of the board had each defect.
+        answers: For each queue's newest requests by name, why each was refused, or an empty text.
+        problems: Sentences about all that the site's operator must fix.
+    """
+
+    release: str = __version__
+    name: str
+    key: bytes
+    time_s: int
+    federation: FederationFile
+    has_board: bool
+    members: dict[str, MemberPresence] = Field(default_factory=dict)
+    slots: int
+    obstacle: str | None
+    datasets: dict[str, DatasetView]
+    studies: tuple[StudyView, ...]
+    other_versions: tuple[OtherVersion, ...] = ()
+    changes: tuple[PendingChange, ...]
+    ignored: dict[str, int]
+    answers: dict[Queue, dict[str, str]]
+    problems: tuple[str, ...]
+
+    def is_running(self, now_s: int) -> bool:
+        """Return whether the site has written this recently, and has not stopped since."""
+        return now_s < self.time_s + _STALE_S
+
+    def get_presence(self, name: str) -> MemberPresence:
+        """Return whether a site is online, as far as this one knows."""
+        return self.members.get(name, MemberPresence())
+
+    def list_offline(self, names: Iterable[str]) -> list[str]:
+        """Return those of these sites that are offline. A former member counts too, as it has no heartbeats."""
+        members = {card.name for card in self.federation.newest.cards} | {self.name}
+        return [name for name in names if name not in members or self.get_presence(name).state == "offline"]
+
+    def describe_answer(self, study: StudyView, name: str) -> str:
+        """Return an invited site's answer, and whether it is online if the study still needs it."""
+        answer = study.sites[name]
+        if name == self.name or not (study.stage == "proposed" or name in study.awaited):
+            return str(answer)
+        presence = self.get_presence(name)
+        if presence.state == "online" and presence.protocol not in (None, study.protocol):
+            return f"{answer} (it runs {presence.describe_release()}, but the study needs version {study.protocol})"
+        return f"{answer} ({'not known to be online' if presence.state == 'unknown' else presence})"
+
+    def describe_offline(self, study: StudyView) -> str:
+        """Return a sentence about the offline sites that a study waits for, with the remedy, or an empty text."""
+        if study.stage == "proposed":
+            if self.list_offline([study.proposer]):
+                return f"{study.name} cannot start while its proposer {study.proposer} is offline."
+            names = self.list_offline(name for name, answer in study.sites.items() if answer.state == "waiting")
+            remedy = f"Once enough sites consent, {study.proposer} can start it with: flobc study start {study.name}"
+        else:
+            names = self.list_offline(study.awaited if study.stage != "stopped" else ())
+            remedy = (
+                "Its results mark the gap; export them again later."
+                if study.reported
+                else f"If it does not continue, {study.proposer} can end it with: flobc study stop {study.name}"
+            )
+        verb = "is" if len(names) == 1 else "are"
+        return f"{study.name} lacks {', '.join(names)}, which {verb} offline. {remedy}" if names else ""
+
+    def find_study(self, name: str) -> StudyView | None:
+        """Return the study with this name to which the site is bound, or else the newest one, or None."""
+        named = [study for study in self.studies if study.name == name]
+        bound = [study for study in named if study.sites.get(self.name, _NONE).state in _BOUND]
+        return (bound or named)[-1] if named else None
+
+    def list_studies(self, name: str) -> list[StudyView]:
+        """Return the study with this name, or else the studies of the series with this name."""
+        if (study := self.find_study(name)) is not None:
+            return [study]
+        folds = [study for study in self.studies if study.series == name and self.find_study(study.name) is study]
+        return [study for study in folds if study.proposer == folds[0].proposer]
+
+
+def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
+    """Return the site's data sets by name."""
+    views = {}
+    for name, dataset in site.policy.datasets.items():
+        spent = compute_spent(state.participations, name, dataset.delta)
+        views[name] = DatasetView(
+            path=dataset.path,
+            budget=dataset.epsilon,
+            delta=dataset.delta,
+            min_patients=dataset.min_patients,
+            spent=spent if isfinite(spent) else None,
+            has_standing_consent=bool(dataset.approve) and find_pause(state, name) is None,
+        )
+    return views
+
+
+def describe_changes(board: Board) -> tuple[PendingChange, ...]:
+    """Return the versions that wait for more approvals."""
+    approvers: dict[FederationVersion, list[str]] = {}
+    for key, change in board.approvals.items():
+        approvers.setdefault(change.version, []).append(board.federation.newest.get_card(key).name)
+    return tuple(PendingChange(version=version, approvers=tuple(sorted(names))) for version, names in approvers.items())
+
+
+def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[ProposedStudy]) -> list[StudyView]:
+    """Return the board's studies, and ``own``, to which the site has consented.
+
+    What the site has stored counts more than the board. Otherwise Kafka's operator could hide a study from a steward.
+    """
+    studies = {study.id: BoardStudy(study) for study in own if study.id not in board.studies} | dict(board.studies)
+    for item in state.participations:
+        is_hidden = item.study not in studies or studies[item.study].started is None
+        if item.proof is not None and is_hidden and item.has_readable_proof:
+            started = read_proof(item.proof)
+            studies[item.study] = BoardStudy(started.proposed, started=started)
+    return [_describe_study(site, state, study) for study in studies.values()]
+
+
+def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, ...]:
+    """Return the studies that the site or the board knows, but this release cannot read (STUDY-16)."""
+    unreadable = (item for item in state.participations if not is_readable(item.protocol))
+    own = {item.study: OtherVersion(item.name, item.protocol) for item in unreadable}
+    return tuple({**own, **board.list_unanswerable()}.values())
+
+
+def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyView:
+    proposed = study.proposed
+    proposal = proposed.proposal
+    sites = {name: _find_answer(study, name) for name in proposal.sites}
+    own = state.find(proposed.id)
+    card = proposed.version.find_card(state.key)
+    if own is not None and card is not None:  # a former key may have consented
+        sites[card.name] = _describe_own(own)
+    dataset = site.policy.datasets.get(proposal.dataset)
+    is_waiting = not own and study.is_open and card is not None and card.name in sites
+    after = compute_spent_with(state, proposed, dataset.delta) if dataset and is_waiting else None
+    return StudyView(
+        digest=proposed.id,
+        name=proposal.name,
+        proposer=proposed.proposer,
+        dataset=proposal.dataset,
+        rounds=proposal.rounds,
+        stage=_find_stage(study, sites, own),
+        reason=study.stop.reason if study.stop else study.cancellation or "",
+        sites=sites,
+        chain=get_chain_id(study.started.genesis) if study.started and proposal.rounds else None,
+        validators=tuple(study.started.validator_addresses if study.started else ()),
+        epsilon_after=after if after is not None and isfinite(after) else None,
+        is_reviewed=bool(own and own.approved_code),
+        kind=proposal.kind,
+        series=proposal.series,
+        protocol=proposal.genesis.version,
+        check=_describe_check(site, proposed, is_waiting=is_waiting),
+        trainers=study.started.trainers if study.started else proposal.trainers,
+    )
+
+
+def _describe_check(site: Site, study: ProposedStudy, *, is_waiting: bool) -> CheckView | None:
+    check = site.checks.get(study.id)
+    if check is None:
+        return None
+    dataset = site.policy.datasets[study.proposal.dataset]
+    figures = check.figures if is_waiting and dataset.epsilon is None and not check.error else None
+    return CheckView(
+        findings=check.findings,
+        patients=check.patients,
+        trained=check.trained,
+        figures=figures and release_figures(figures, dataset, study.proposal),
+    )
+
+
+def _find_answer(study: BoardStudy, name: str) -> Answer:
+    if (status := study.statuses.get(name)) is not None:
+        return Answer(state=status.state, reason=status.reason)
+    if name in (study.started.consents if study.started else study.consents):
+        return Answer(state="consented")
+    return Answer(state="waiting" if study.is_open else "left out" if name in study.consents else "no answer")
+
+
+def _describe_own(item: Participation) -> Answer:
+    if item.end is not None:
+        return Answer(state=item.end.state, reason=item.end.reason)
+    return Answer(state="consented" if item.proof is None else "running")
+
+
+def _find_stage(study: BoardStudy, sites: Mapping[str, Answer], own: Participation | None) -> Stage:
+    if study.started is None:
+        return "proposed" if study.is_open else "cancelled"
+    if study.stop is not None and not (own and own.finished_s):
+        return "stopped"
+    if own is not None and own.proof is not None and (own.end is None or own.finished_s):
+        return "finished" if own.finished_s else "running"
+    # This site has only the others' word, so one of them is not enough.
+    states = Counter(sites[name].state for name in study.started.consents)
+    if states["finished"] > states["running"] + states["consented"]:
+        return "finished"
+    return "running" if states["running"] or states["consented"] else "failed"

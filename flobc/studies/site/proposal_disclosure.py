@@ -1,0 +1,216 @@
+"""The only way from the proposer's data into a proposal, which all members read before any steward decides (STUDY-14).
+
+Data can reach a proposal in its schema, and in its genesis: the model's shapes, and the digests of its first weights
+and of its encoding. A digest hides nothing that can be guessed. So:
+
+- The model of a table follows from its schema alone, and the schema obeys :mod:`~flobc.learning.data.disclosure`.
+- The model of images follows from their classes, which must all be frequent, and from their format.
+- A task's code may put anything into its model, so it does not get the site's data.
+- Nothing is derived from a data set with a privacy budget, because the account could not charge it.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import json
+import logging
+import os
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from flobc.errors import DataError, UsageError, describe_origin
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.disclosure import FEWEST_PERSONS, is_derived_from, protect_encoding, require_frequent_classes
+from flobc.learning.data.eligibility import select_eligible
+from flobc.learning.data.loader import DataOptions, LoadedData, build_data_options, load_own, read_schema, read_tables
+from flobc.learning.data.table_encoding import TableEncoding, drop_unlabelled, read_encoding
+from flobc.learning.data.task_uri import TaskUri, require_private_encoding
+from flobc.studies.site.overview import DatasetView
+
+logger = logging.getLogger(__name__)
+
+_PUBLIC_SCHEMA = "a --schema from public or made-up rows (flobc data describe PUBLIC.csv --label COLUMN --out FILE)"
+_PUBLIC_EXAMPLES = "public or made-up examples with --data"
+_BUDGET = "The data set has a privacy budget, so a proposal must not describe it without noise"
+
+
+@dataclass(frozen=True)
+class Sample:
+    """What the proposer has to describe a model.
+
+    Attributes:
+        own: The site's data, if the proposer can read it.
+        examples: The path of ``--data``, unless that is the site's data too.
+        schema: The path of ``--schema``.
+        has_budget: Whether the site's data has a privacy budget.
+        is_schema_public: Whether the proposer states that the schema describes no private data.
+        min_patients: The threshold of the site's data.
+    """
+
+    own: Path | None = None
+    examples: Path | None = None
+    schema: Path | None = None
+    has_budget: bool = False
+    is_schema_public: bool = False
+    min_patients: int = FEWEST_PERSONS
+
+    @property
+    def path(self) -> Path | None:
+        """The data that describes a task without code."""
+        return self.examples or self.own
+
+
+def find_sample(
+    root: Path | None, datasets: Mapping[str, DatasetView], name: str, data: Path | None, schema: Path | None
+) -> Sample:
+    """Return the sample for a study of the data set ``name``. ``root`` is the site's directory, if it is here."""
+    paths = {each: root / Path(view.path).expanduser() for each, view in datasets.items()} if root else {}
+    readable = {each: path for each, path in paths.items() if os.access(path, os.R_OK)}
+    in_data = [each for each, path in readable.items() if data and _is_same_data(data, path)]
+    views = [view for each, view in datasets.items() if each in (name, *in_data)]
+    own, examples = (data, None) if in_data else (readable.get(name), data)
+    fewest = max((view.min_patients for view in views), default=FEWEST_PERSONS)
+    return Sample(own, examples, schema, any(view.budget is not None for view in views), min_patients=fewest)
+
+
+def _is_same_data(first: Path, second: Path) -> bool:
+    shorter, longer = sorted((first.resolve(), second.resolve()))
+    return longer.is_relative_to(shorter) or filecmp.cmp(first, second, shallow=False)
+
+
+@contextmanager
+def reading_public_examples(sample: Sample) -> Iterator[Path | None]:
+    """Context manager: yield the data that a task's code may read. **Raises** UsageError if it needs more."""
+    if sample.examples is not None:
+        logger.warning(
+            "All members see whatever the task puts into its model from %s, so these examples must be public.",
+            sample.examples.name,
+        )
+        yield sample.examples
+        return
+    try:
+        yield None
+    except (DataError, FileNotFoundError) as error:
+        reason = str(error) if isinstance(error, DataError) else f"The task failed ({describe_origin(error)})."
+        raise UsageError(
+            f"{reason} A task's code gets none of the site's data before a steward approves it; "
+            f"give {_PUBLIC_EXAMPLES}."
+        ) from error
+
+
+def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
+    """Return the schema of a table, or no bytes for other data. ``is_private``: the study has differential privacy.
+
+    **Raises** UsageError if the proposal would reveal a person.
+    """
+    if task.has_chats:
+        counted = f"each {task.group_by!r}" if task.group_by else "a chat"
+        logger.warning("In the figures of each site, %s counts as one person.", counted)
+        return b""
+    if sample.schema is not None:
+        return _format(_read_given(sample.schema, task, sample, is_private=is_private))
+    if sample.path is None:
+        raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
+    loaded = load_own(sample.path, build_data_options(replace(task, schema=""), None))
+    if loaded.training is None:
+        _validate_images(sample.path.name, loaded, sample)
+        return b""
+    if sample.has_budget:  # also with --data, which may be an extract of the data set
+        raise UsageError(f"{_BUDGET}; give {_PUBLIC_SCHEMA}.")
+    if is_private:
+        require_private_encoding(task)
+    return _format(_protect(read_encoding(loaded.encoding, sample.path.name), sample.path, task, sample))
+
+
+def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
+    """Return the schema of a model from outside the federation. It cannot be changed, because the weights need it.
+
+    **Raises** UsageError if it has the site's own exact figures, or anything that is rare at the site.
+    """
+    if _is_own(encoding, sample):
+        raise UsageError(
+            "The earlier model has exact figures of the site's data, which all members would see; train it in a study."
+        )
+    if not sample.is_schema_public:
+        common = None
+        if sample.own is not None and not sample.has_budget:
+            with suppress(DataError):
+                common, _ = protect_encoding(encoding, _read_rows(sample.own, encoding), sample.min_patients)
+        if common is None or _list_values(common) != _list_values(encoding):
+            raise UsageError(
+                "All members would see the earlier model's columns and values, and those of private rows can reveal "
+                "single persons; add --schema-is-public if they reveal no person."
+            )
+    logger.warning("All members see the earlier model's columns and values, and the exact means of its training data.")
+    return _format(encoding)
+
+
+def _list_values(encoding: TableEncoding) -> list[tuple[str, tuple[str, ...]]]:
+    return [(column.name, column.values) for column in encoding.columns if column.width]
+
+
+def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
+    training = None if sample.own is None else load_own(sample.own, DataOptions(encoding=encoding.to_json())).training
+    return training is not None and is_derived_from(encoding, training)
+
+
+def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
+    schema = read_schema(path)
+    if task.drop:
+        raise UsageError(f"{path.name} decides which columns are read; give --drop to flobc data describe instead.")
+    is_own = _is_own(schema, sample)
+    if sample.is_schema_public and not is_own:
+        return schema
+    # It may be of last week's table, which no comparison can show.
+    if sample.own is not None and not (sample.has_budget or is_private):
+        logger.warning("%s gives the columns. Its values and means stay only with --schema-is-public.", path.name)
+        return _protect(schema, sample.own, task, sample)
+    if is_own:
+        raise UsageError(
+            f"{path.name} has exact figures of the site's data, which no privacy budget covers; give {_PUBLIC_SCHEMA}."
+        )
+    raise UsageError(
+        f"All members would see {path.name} as it is, and a schema of private rows can reveal single persons; add "
+        "--schema-is-public if it reveals no person."
+    )
+
+
+def _read_rows(path: Path, encoding: TableEncoding, where: Sequence[str] = ()) -> Table:
+    return drop_unlabelled(select_eligible(read_tables(path), where)[0], encoding.label.name)[0]
+
+
+def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample) -> TableEncoding:
+    table = _read_rows(path, encoding, task.where)
+    try:
+        protected, sentences = protect_encoding(encoding, table, sample.min_patients)
+    except DataError as error:
+        raise UsageError(f"{error} You can give {_PUBLIC_SCHEMA} instead.") from error
+    logger.warning(
+        "All members see the schema of %s: its columns, the values that at least %d persons have, and rounded means "
+        "and scales without outliers. %s",
+        path.name,
+        sample.min_patients,
+        " ".join(sentences),
+    )
+    return protected
+
+
+def _validate_images(name: str, loaded: LoadedData, sample: Sample) -> None:
+    if not loaded.encoding.get("pictures"):
+        raise UsageError(
+            f"{name} holds arrays, whose exact means would be part of the model; save them as a table, or write a TASK."
+        )
+    if sample.has_budget and sample.examples is None:
+        raise UsageError(f"{_BUDGET}; give {_PUBLIC_EXAMPLES}, in a folder for each class.")
+    parts = (loaded.splits.train, loaded.splits.validation, loaded.splits.test)
+    counts = Counter(loaded.encoding["classes"][label] for part in parts for label in part.labels)
+    rare = sorted(each for each, count in counts.items() if count < sample.min_patients)
+    require_frequent_classes(name, rare, sample.min_patients)
+    logger.warning("All members can find out the classes and the format of %s. Each image counts as one person.", name)
+
+
+def _format(encoding: TableEncoding) -> bytes:
+    return json.dumps(encoding.to_json(), indent=1, ensure_ascii=False).encode() + b"\n"

@@ -1,0 +1,246 @@
+"""Turns a researcher's options into a proposal. This runs the task's code, so only the researcher's command does it."""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import chdir, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from flobc.config.parameters import Given
+from flobc.errors import UsageError
+from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.tasks.registry import SCRIPT, split_flower_name, split_script_name
+from flobc.learning.tasks.task_code import find_task_code
+from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
+from flobc.preparation.resolve import explain_masking_minimum, resolve
+from flobc.protocol.encoding import compute_digest
+from flobc.protocol.params import MIN_MASKED_UPDATES
+from flobc.studies.results.disclosure import release
+from flobc.studies.results.figures import SiteFigures
+from flobc.studies.results.measuring import describe_site, is_cheap_alone
+from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
+from flobc.studies.rules.policy import FEWEST_VALIDATORS
+from flobc.studies.site.earlier_model import Origin, continue_task, start_from
+from flobc.studies.site.proposal_disclosure import Sample, describe_data, describe_model, reading_public_examples
+from flobc.study_proof.documents import explaining, validate_names
+from flobc.study_proof.federation import Card, FederationVersion
+from flobc.study_proof.proposals import SCHEMA, find_options, name_fold
+from flobc.study_proof.records import Proposal
+from flobc.text.did_you_mean import suggest
+
+_TURN_S = 24 * 3600
+"""Between the deadlines in a series. After the default week, the eighth is still within reach of standing consent."""
+
+
+@dataclass(frozen=True)
+class Terms:
+    """What a proposal says beside its task and settings. ``Proposal`` has the meanings.
+
+    Without ``sites``, all members with the data set are invited; to a validation, only those that did not train the
+    model, if there are any. The minima default to those of standing consent.
+    ``sizes`` replace the approved sizes of the sites that they name. With None, the study has no agreed sizes.
+    A study that ``is_training`` has rounds. Small models are always compared with each site alone.
+    """
+
+    name: str
+    purpose: str
+    dataset: str
+    deadline_s: int
+    sites: tuple[str, ...] = ()
+    min_sites: int | None = None
+    min_validators: int | None = None
+    sizes: Mapping[str, int] | None = field(default_factory=dict)
+    known_to_differ: tuple[str, ...] = ()
+    is_training: bool = True
+    held_out: tuple[str, ...] = ()
+    compare_alone: bool = False
+    keep_updates: bool = False
+
+
+def build_proposal(
+    version: FederationVersion,
+    terms: Terms,
+    task: str | TaskUri,
+    given: Given,
+    sample: Sample,
+    origin: Origin | None = None,
+) -> Proposal:
+    """Return the proposal of a task's name, or of a task without code. ``given`` are the researcher's parameters.
+
+    ``origin`` is the model from which the study starts.
+
+    **Raises** UsageError if no chain can run with these values.
+    """
+    invited = _choose_sites(version, terms, origin)
+    counted = [card for card in invited if card.name not in terms.held_out]
+    if not counted:
+        raise UsageError("--hold-out leaves no site to train; to measure a model, use --start-from with --rounds 0.")
+    min_sites = _count_min_sites(terms, counted, is_masked=bool(given.get("secure_aggregation")))
+    schema = b""
+    if isinstance(task, TaskUri):
+        task = task if origin is None else continue_task(origin, task)
+        schema = _describe(task, given, sample, origin)
+    with _entering_task(task, terms.dataset, schema, sample) as (name, data):
+        fixed = {"task": name, "data_dir": data, "trainers": len(counted), "sync": "bsp", "min_updates": min_sites}
+        settings, loaded = resolve({**_inherit(origin), **given, **fixed}, purpose="study")
+        genesis, _ = build_genesis(settings, loaded, (), ())
+        warn_of_single_step(settings.training, settings.params)
+        code = find_task_code(name)
+        files = {} if code is None else code.read_files()
+    trainers = [card.name for card in counted if terms.is_training]
+    approved = version.get_sizes(terms.dataset, trainers) if genesis.params.weights.weight_by == "examples" else {}
+    proposal = Proposal(
+        version=compute_digest(version),
+        name=terms.name,
+        purpose=terms.purpose,
+        sites=tuple(card.name for card in invited),
+        dataset=terms.dataset,
+        rounds=settings.rounds if terms.is_training else 0,
+        min_sites=min_sites,
+        min_validators=_count_validators(terms, counted),
+        deadline_s=terms.deadline_s,
+        seed=settings.seed,
+        genesis=replace(genesis, salt=secrets.token_bytes(len(genesis.salt))),
+        files=files,
+        requirements=() if code is None else code.requirements,
+        schema=schema,
+        sizes={} if terms.sizes is None else {**approved, **terms.sizes},
+        known_to_differ=terms.known_to_differ,
+        held_out=terms.held_out,
+        compare_alone=terms.is_training and (terms.compare_alone or is_cheap_alone(genesis.model)),
+        keep_updates=terms.keep_updates,
+    )
+    return proposal if origin is None else start_from(proposal, origin)
+
+
+def build_series(
+    version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample, origin: Origin | None
+) -> list[Proposal]:
+    """Return the same proposal once for each invited site, with this site held out. **Raises** UsageError."""
+    invited = _choose_sites(version, terms, origin)
+    if not 2 <= len(invited) <= MAX_OPEN_PROPOSALS:
+        raise UsageError(f"--leave-one-site-out needs 2 to {MAX_OPEN_PROPOSALS} sites; choose them with --sites.")
+    with explaining("The series cannot be proposed", "choose a shorter name"):
+        validate_names(*(name_fold(terms.name, card.name) for card in invited))
+    first = build_proposal(version, replace(terms, held_out=(invited[0].name,)), task, given, sample, origin)
+    is_sized = terms.sizes is not None and first.genesis.params.weights.weight_by == "examples"
+    sizes = (version.get_sizes(terms.dataset, first.sites) if is_sized else {}) | first.sizes
+    return [
+        replace(
+            first,
+            name=name_fold(terms.name, out),
+            series=terms.name,
+            held_out=(out,),
+            deadline_s=first.deadline_s + turn * _TURN_S,
+            min_validators=_count_validators(terms, [card for card in invited if card.name != out]),
+            sizes={name: size for name, size in sizes.items() if name != out},
+            known_to_differ=tuple(name for name in first.known_to_differ if name != out),
+            compare_alone=terms.compare_alone,
+        )
+        for turn, out in enumerate(first.sites)
+    ]
+
+
+def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
+    """Return what the proposer's site would report about its patients, or None if only the site can tell.
+
+    **Raises** DataError if the site's data does not fit the proposal.
+    """
+    options = find_options(proposal)
+    if options is None or sample.own is None or sample.has_budget:
+        return None
+    with _arrange_data(proposal.dataset, sample.own, proposal.schema) as data:
+        return release(describe_site(options, data, sample.min_patients), sample.min_patients, proposal.schema)
+
+
+def _count_min_sites(terms: Terms, counted: list[Card], *, is_masked: bool) -> int:
+    min_sites = terms.min_sites or (min(FEWEST_HIDING, len(counted)) if terms.is_training else 1)
+    if min_sites > len(counted):
+        raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
+    if is_masked and min_sites < MIN_MASKED_UPDATES:
+        raise UsageError(f"{explain_masking_minimum('site')}; invite more sites, or raise --min-sites.")
+    return min_sites
+
+
+def _count_validators(terms: Terms, trainers: list[Card]) -> int:
+    able = sum(bool(card.address) for card in trainers)
+    return (terms.min_validators or max(1, min(FEWEST_VALIDATORS, able))) if terms.is_training else 0
+
+
+def _inherit(origin: Origin | None) -> Given:
+    """Return the settings on which the earlier model's digest depends, and the division of the sites' examples."""
+    if origin is None:
+        return {}
+    return {
+        "chunk_size": origin.genesis.model.chunk_size,
+        **({"seed": origin.study.proposal.seed} if origin.study else {}),
+    }
+
+
+def _describe(task: TaskUri, given: Given, sample: Sample, origin: Origin | None) -> bytes:
+    if origin is None or origin.encoding is None:
+        return describe_data(task, sample, is_private=bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier")))
+    return describe_model(origin.encoding, sample) if origin.study is None else origin.study.proposal.schema
+
+
+def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | None) -> list[Card]:
+    cards = {card.name: card for card in version.cards if terms.dataset in card.sizes}
+    if not cards:
+        known = sorted({name for card in version.cards for name in card.sizes})
+        raise UsageError(
+            f"No member has a data set {terms.dataset!r}{suggest(terms.dataset, known)} See: flobc federation show"
+        )
+    for name in (*terms.sites, *terms.held_out):
+        if name not in cards:
+            raise UsageError(f"{name} is no member with the data set {terms.dataset}; choose among {', '.join(cards)}.")
+    if terms.sites:
+        return [card for name, card in cards.items() if name in (*terms.sites, *terms.held_out)]
+    trained = origin.trainers if origin and not terms.is_training else ()
+    return [card for name, card in cards.items() if name not in trained] or list(cards.values())
+
+
+@contextmanager
+def _entering_task(task: str | TaskUri, dataset: str, schema: bytes, sample: Sample) -> Iterator[tuple[str, Path]]:
+    """Context manager: work in the task's folder, and yield its name at a site and its data directory."""
+    if isinstance(task, TaskUri):
+        with _arrange_data(dataset, sample.path, schema) as data:
+            # The schema says which columns are unused, so other sites need not have them.
+            yield str(replace(task, path=dataset, schema=SCHEMA if schema else "", drop=())), data
+        return
+    name, folder = _enter_code(task)
+    reading = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)
+    with reading as examples, _arrange_data(dataset, examples, schema) as data, chdir(folder):
+        yield name, data / dataset
+
+
+def _enter_code(task: str) -> tuple[str, Path]:
+    """Return the folder of a task's code, and the name that the task has in this folder."""
+    code = find_task_code(task)
+    if code is None:
+        return task, Path.cwd()
+    kind, colon, rest = task.partition(":")
+    if kind == SCRIPT:
+        file, arguments = split_script_name(rest)
+        return f"{SCRIPT}:{shlex.join([Path(file).name, *arguments])}", code.folder
+    if kind == "flower":
+        return f"flower:. {split_flower_name(rest)[1]}".rstrip(), code.folder
+    return f"{Path(kind).name}{colon}{rest}", code.folder
+
+
+@contextmanager
+def _arrange_data(dataset: str, source: Path | None, schema: bytes) -> Iterator[Path]:
+    """Context manager: yield a directory in which the task finds the proposer's data as it will find a site's."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name, dataset)
+        if source is not None and source.is_dir():
+            folder.symlink_to(source)
+        else:
+            folder.mkdir()
+            if source is not None:
+                (folder / f"{dataset}{source.suffix}").symlink_to(source)
+        Path(name, SCHEMA).write_bytes(schema)
+        yield Path(name)

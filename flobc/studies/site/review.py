@@ -1,0 +1,495 @@
+"""Show a steward all that a study would do with the site's data. Nothing here runs the study's code.
+
+Every text comes from another organisation, so each line is printed without control characters.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from hashlib import sha256
+from typing import Any
+
+from flobc.analysis.problem_notices import describe_site_table, list_site_warnings
+from flobc.chain.update_readers import describe_collusion
+from flobc.config.run_parameters import describe_site_scores
+from flobc.config.value_types import ValueType
+from flobc.errors import UsageError
+from flobc.learning.data.table_encoding import read_encoding
+from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
+from flobc.learning.tasks.registry import SCRIPT
+from flobc.learning.user_code.importing import REQUIREMENTS
+from flobc.ports.sites import SiteClient
+from flobc.preparation.genesis_builder import FEWEST_HIDING
+from flobc.preparation.resolve import describe_params, describe_training
+from flobc.protocol.params import PICO, ChainParams
+from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.versions import describe_protocol, is_current
+from flobc.studies.results.figures import SiteFigures
+from flobc.studies.rules.consent import compute_trainer_budget
+from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN
+from flobc.studies.rules.recomputing import count_update_bytes
+from flobc.studies.site.dataset_sizes import compare_with_claims, show_shares
+from flobc.studies.site.overview import DatasetView, Overview, StudyView
+from flobc.studies.site.public_files import read_study
+from flobc.study_proof.proposals import SCHEMA, ProposedStudy, find_options
+from flobc.study_proof.records import Proposal
+from flobc.text.formatting import show_count, show_size, show_text
+
+SHORT_DIGITS = 32
+"""People give at least so many digits of a digest. With fewer, a proposer could find two studies that share them."""
+_LAST_DEADLINE_S = 253_402_300_799
+"""The end of the year 9999, where Python's dates end."""
+_KINDS = {
+    "description": "a description of the sites' patients; nothing is trained",
+    "training": "a training; each site then measures the best model",
+    "validation": "a validation of an earlier model; nothing is trained",
+}
+
+
+def _parse_digest(text: str) -> str:
+    if not re.fullmatch(f"[0-9a-f]{{{SHORT_DIGITS},64}}", text):
+        raise ValueError(text)
+    return text
+
+
+SHORT_DIGEST = ValueType("DIGEST", f"the first {SHORT_DIGITS} or more hex digits of a digest", _parse_digest)
+
+
+@dataclass(frozen=True)
+class Review:
+    """A study at one site. ``before`` is the newest other study that a steward has approved there, if any."""
+
+    overview: Overview
+    view: StudyView
+    study: ProposedStudy
+    before: ProposedStudy | None
+
+    @property
+    def dataset(self) -> DatasetView | None:
+        """The site's data set for the study, or None if it has none of this name."""
+        return self.overview.datasets.get(self.study.proposal.dataset)
+
+
+def compute_review_digest(views: Sequence[StudyView]) -> bytes:
+    """Return the digest that a steward approves: that of a study, or one over all studies of a series."""
+    return views[0].digest if len(views) == 1 else sha256(b"".join(view.digest for view in views)).digest()
+
+
+def describe_views(views: Sequence[StudyView]) -> dict[str, Any]:
+    """Return a study, or the studies of a series, as JSON data."""
+    described = [view.model_dump(mode="json") for view in views]
+    return described[0] if len(views) == 1 else {"digest": compute_review_digest(views).hex(), "studies": described}
+
+
+def describe_review(review: Review) -> dict[str, Any]:
+    """Return a study as JSON data."""
+    proposal = review.study.proposal
+    genesis = proposal.genesis
+    return {
+        **review.view.model_dump(mode="json"),
+        "site_table": describe_site_table(review.view.site_table),
+        "purpose": proposal.purpose,
+        "min_sites": proposal.min_sites,
+        "min_validators": proposal.min_validators,
+        "deadline_s": proposal.deadline_s,
+        "sizes": proposal.sizes,
+        "approved_sizes": review.study.approved_sizes,
+        "known_to_differ": list(proposal.known_to_differ),
+        "held_out": list(proposal.held_out),
+        "task": genesis.task,
+        "code": genesis.code.hex() or None,
+        "sources": list_sources(proposal),
+        "settings": _list_settings(proposal),
+        "epsilon": compute_trainer_budget(review.study),
+        "compared_with": review.before and review.before.proposal.name,
+    }
+
+
+def show_terms(review: Review) -> Iterator[tuple[str, str]]:
+    """Yield what a study is, and what it would read and reveal, as names and values."""
+    view = review.view
+    proposal = review.study.proposal
+    yield "study", f"{proposal.name}, proposed by {view.proposer}"
+    yield "purpose", proposal.purpose
+    yield "digest", view.digest.hex()
+    yield "stage", view.describe_stage() + (view.reason and f", because {view.reason}")
+    if not is_current(view.protocol):
+        yield "version", f"the old protocol version {view.protocol}; this release shows the study, but cannot run it"
+    if view.stage == "proposed":
+        deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
+        yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
+    for name in view.sites:
+        yield f"site {name}", review.overview.describe_answer(view, name)
+    if offline := review.overview.describe_offline(view):
+        yield "offline", offline
+    yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
+    if _needs_its_release(proposal):
+        yield "settings", f"not shown, because they are of {describe_protocol(view.protocol)}"
+        return
+    yield from show_design(proposal)
+    if proposal.rounds:
+        yield from show_weights(review.study)
+        yield "privacy", _show_privacy(review)
+        yield from _show_readers(review)
+    yield "report", _show_report(review)
+    yield from (("caution", sentence) for sentence in _list_cautions(review))
+    yield from (("caution", sentence) for sentence in compare_with_claims(view.site_table))
+    if proposal.rounds and (note := describe_site_scores(proposal.genesis.params, len(_list_validators(review)))):
+        yield "note", note
+
+
+def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
+    """Yield what a proposal asks of any site, as names and values."""
+    yield "kind", _KINDS[proposal.kind]
+    validators = f", and {proposal.min_validators} of them as validators" if proposal.rounds else ""
+    yield "needs", show_count(proposal.min_sites, "site") + validators
+    if proposal.held_out:
+        yield "only measures", ", ".join(proposal.held_out)
+    yield from _show_task(proposal)
+    if (start := proposal.start) is not None:
+        origin = f"the study {start.study}" if start.study else "outside the federation"
+        weights = "its weights are in the proposal" if start.vector else "each site needs a copy"
+        yield "earlier model", f"{proposal.genesis.initial_model.hex()[:12]}, from {origin}; {weights}"
+    if proposal.rounds:
+        yield "rounds", f"{proposal.rounds}{'; then each site also trains alone' if proposal.compare_alone else ''}"
+        yield "training", _join(_list_training(proposal))
+        usual = describe_params(ChainParams())
+        other = {
+            name: value for name, value in describe_params(proposal.genesis.params).items() if value != usual.get(name)
+        }
+        yield "rules", "FLoBC's own" + (f", with {_join(other)}" if other else "")
+
+
+def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
+    """Yield what the site has found when it tried a study on its data, as names and values."""
+    check = view.check
+    if view.is_checking:
+        yield "check", "the site is trying the study on its data"
+    elif check is None:
+        yield from [("check", "follows the approval, before the site consents")] if view.waits_for else ()
+    else:
+        verdict = "has findings" if check.findings else "passed"
+        yield "check", "failed" if check.error else f"{verdict}, with {show_count(check.patients, 'patient')}"
+        yield from ((f"{item.level} ({item.topic})", item.sentence) for item in check.findings)
+
+
+def show_figures(figures: SiteFigures) -> Iterator[tuple[str, str]]:
+    """Yield what a report says about a site's patients, as names and values."""
+
+    def show(count: int | None) -> str:
+        return "hidden" if count is None else str(count)
+
+    flow = figures.flow
+    yield (
+        "patients",
+        f"{show(flow.patients)}; not eligible {show(flow.ineligible)}, no outcome {show(flow.without_outcome)}",
+    )
+    for column in filter(None, (figures.outcome, *figures.columns)):
+        moments = [f"mean {column.moments.mean:g}", f"SD {column.moments.deviation:g}"] if column.moments else []
+        yield (
+            column.name,
+            ", ".join((*moments, *(f"{cell.name or cell.role} {show(cell.count)}" for cell in column.cells))),
+        )
+
+
+def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
+    """Yield what decides each site's weight, as names and values."""
+    proposal = study.proposal
+    weight_by = proposal.genesis.params.weights.weight_by
+    if not proposal.rounds:
+        return
+    if weight_by == "examples":
+        yield from _show_sizes(study)
+    elif weight_by == "claims":
+        yield "sizes", "not used; each site's own claim counts in full, so one false claim can control the model"
+    else:
+        yield "sizes", "not used; all sites weigh the same"
+    if proposal.known_to_differ:
+        yield (
+            "known to differ",
+            (
+                f"{', '.join(proposal.known_to_differ)}; such a site keeps its weight however low its scores are, so "
+                "scores do not protect the model from its mistakes or attacks"
+            ),
+        )
+
+
+def _show_sizes(study: ProposedStudy) -> Iterator[tuple[str, str]]:
+    proposal = study.proposal
+    sizes = {name: proposal.sizes.get(name, 0) for name in proposal.trainers}
+    approved = study.approved_sizes
+    if proposal.sizes:
+        meaning = "; these are the shares of the weight if all take part at equal trust" if all(sizes.values()) else ""
+        yield "agreed sizes", show_shares(sizes) + meaning
+    if changed := {name: approved.get(name, "none") for name in sizes if sizes[name] != approved.get(name, 0)}:
+        yield "caution", f"the proposer has changed sizes; the members approved {_join(changed)}"
+    if claiming := [name for name in sizes if not sizes[name]]:
+        limit = "the median, and as the smallest agreed size" if proposal.sizes else "the median"
+        yield (
+            "no agreed size",
+            (f"{', '.join(claiming)}; a claim counts at most as {limit}, so a large site weighs too little"),
+        )
+    if set(claiming) - approved.keys():
+        yield (
+            "to approve sizes",
+            (
+                f"a site runs flobc site card DIR --size {proposal.dataset}=N, and the members approve the card "
+                "(`flobc docs sites sizes`)"
+            ),
+        )
+
+
+def show_progress(review: Review) -> Iterator[tuple[str, str]]:
+    """Yield what this site knows about a study that has started, as names and values."""
+    view = review.view
+    progress = view.progress
+    if view.chain is not None:
+        yield "chain", view.chain.hex()
+    if progress is not None and progress.explorer and not view.files:
+        yield "explorer", f"http://{progress.explorer}, on the site's machine"
+    for problem in () if progress is None else (*filter(None, [progress.failure]), *progress.problems):
+        if problem not in list_site_warnings(view.site_table):  # these follow the table
+            yield "problem", problem
+    yield from (("problem", sentence) for sentence in view.ignored)
+    if view.reported:
+        yield "results", f"from {', '.join(view.reported)}; get them with: flobc study export {view.name} --out DIR"
+
+
+def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
+    """Yield the lines of a study's code, and what differs from the study that was approved before.
+
+    Without ``is_whole``, files that a steward has approved appear only as their differences.
+    """
+    proposal = review.study.proposal
+    before = None if review.before is None else review.before.proposal
+    old = {} if before is None else list_sources(before)
+    sources = list_sources(proposal)
+    if before is not None:
+        yield f"Compared with {before.name}, which a steward has approved here:"
+        yield from _show_changed_settings(before, proposal)
+        yield from (f"  {name} is removed" for name in old if name not in sources)
+    for name, source in sources.items():
+        if source == old.get(name) and not is_whole:
+            yield f"  {name} is unchanged"
+    for name, source in sources.items():
+        # Not splitlines(), which also breaks at characters at which Python does not.
+        lines = source.removesuffix("\n").split("\n")
+        if is_whole or (name not in old and name != SCHEMA):
+            yield from ("", f"{name}:", *(f"{number:>5}  {_show_line(line)}" for number, line in enumerate(lines, 1)))
+        elif name in old and source != old[name]:
+            differences = difflib.unified_diff(old[name].removesuffix("\n").split("\n"), lines, lineterm="", n=3)
+            yield from ("", f"{name} has changed:", *(f"  {_show_line(line)}" for line in list(differences)[2:]))
+
+
+def _show_line(line: str) -> str:
+    return show_text(line.expandtabs())
+
+
+def list_sources(proposal: Proposal) -> dict[str, str]:
+    """Return the texts of a proposal's code, requirements and schema by name."""
+    files = {**proposal.files, REQUIREMENTS: "\n".join(proposal.requirements).encode(), SCHEMA: proposal.schema}
+    return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
+
+
+def _needs_its_release(proposal: Proposal) -> bool:
+    """An earlier protocol version may have had wider ranges, and only its release can interpret such values."""
+    if is_current(proposal.genesis.version):  # a steward can approve it, and so must see all of it
+        return False
+    try:
+        _list_training(proposal)  # this validates the params too
+    except UsageError:
+        return True
+    return False
+
+
+def _list_training(proposal: Proposal) -> dict[str, str]:
+    return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
+
+
+def _list_settings(proposal: Proposal) -> dict[str, object]:
+    has_rules = proposal.rounds and not _needs_its_release(proposal)
+    return {
+        "task": proposal.genesis.task,
+        "dataset": proposal.dataset,
+        "sites": ", ".join(proposal.sites),
+        "min_validators": proposal.min_validators,
+        "rounds": proposal.rounds,
+        "sizes": _join(proposal.sizes) or "none",
+        "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
+        "held_out": ", ".join(proposal.held_out) or "none",
+        **(_list_training(proposal) | describe_params(proposal.genesis.params) if has_rules else {}),
+    }
+
+
+def _show_changed_settings(before: Proposal, after: Proposal) -> Iterator[str]:
+    old = _list_settings(before)
+    new = _list_settings(after)
+    for name in {**old, **new}:
+        if old.get(name) != new.get(name):
+            yield show_text(f"  {name} is {new.get(name, 'not used')}, and was {old.get(name, 'not used')}")
+
+
+def _join(values: Mapping[str, object]) -> str:
+    return ", ".join(f"{name} {value}" for name, value in values.items())
+
+
+def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
+    genesis = proposal.genesis
+    yield "task", genesis.task
+    if proposal.schema:
+        try:
+            encoding = read_encoding(json.loads(proposal.schema), "The schema")
+            yield "outcome", encoding.label.name
+            yield "reads", ", ".join(encoding.inputs)
+        except (ValueError, RecursionError, UsageError):
+            yield "reads", "unknown, because the schema is damaged; the study cannot run"
+    elif genesis.task.startswith(f"{PREFIX}:"):
+        yield "outcome", parse_data_name(genesis.task.removeprefix(f"{PREFIX}:")).label or "the label or class"
+        yield "reads", "the whole data set"
+    if (options := find_options(proposal)) and options.where:
+        yield "eligible", " and ".join(options.where)
+    if proposal.kind != "description":
+        yield "model", f"{genesis.model.size:,} numbers"
+    if not proposal.files:
+        yield "code", "none; only FLoBC's own code runs"
+        return
+    yield "code", f"{', '.join(proposal.files)}, with the digest {genesis.code.hex()}"
+    yield (
+        "requirements",
+        f"{', '.join(proposal.requirements)}; the site installs nothing" if proposal.requirements else "none",
+    )
+
+
+def _show_privacy(review: Review) -> str:
+    privacy = review.study.proposal.genesis.params.privacy
+    epsilon = compute_trainer_budget(review.study)
+    if epsilon is None:
+        return "no differential privacy, so updates and models may reveal examples"
+    asked = f"epsilon {epsilon:.3g} at delta {privacy.delta / PICO:g}"
+    dataset = review.dataset
+    if dataset is None or dataset.spent is None:
+        return asked
+    after = "" if review.view.epsilon_after is None else f", and {review.view.epsilon_after:.3g} with this study"
+    budget = "it has no budget" if dataset.budget is None else f"its budget is {dataset.budget:g}"
+    return f"{asked}; the data set is at {dataset.spent:.3g}{after}; {budget} (at delta {dataset.delta:g})"
+
+
+def _list_validators(review: Review) -> list[str]:
+    """Return the sites that validate, or before the start those that may."""
+    if review.view.chain is not None:
+        return list(review.view.validators)
+    possible = {name for name, answer in review.view.sites.items() if answer.state in ("waiting", "consented")}
+    return [
+        card.name
+        for card in review.study.version.cards
+        if card.address and card.name in possible & {*review.view.trainers}
+    ]
+
+
+def _name_everyone(review: Review) -> str:
+    version = review.study.version
+    return f"every member of {version.name} ({', '.join(card.name for card in version.cards)}) and Kafka's operator"
+
+
+def _show_report(review: Review) -> str:
+    dataset = review.dataset
+    # A budget can be newer than the report.
+    has_reported = review.overview.name in review.view.reported
+    if dataset is not None and dataset.budget is not None and not (has_reported and dataset.spent is None):
+        return "has no figures, because the data set has a privacy budget"
+    results = "" if review.view.kind == "description" else ", and how well the model does here"
+    hidden = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""
+    return f"counts of patients and table 1{results}, for {_name_everyone(review)}.{hidden}"
+
+
+def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
+    everyone = _name_everyone(review)
+    verb = "are" if review.view.chain else "may be"
+    validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
+    proposal = review.study.proposal
+    params = proposal.genesis.params
+    if params.secure_aggregation:
+        count = len(_list_validators(review))
+        possible = [count] if review.view.chain else range(proposal.min_validators, len(proposal.trainers) + 1)
+        yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible)}"
+        yield "shares of masks go to", validators
+    else:
+        is_encrypted = params.payloads == "encrypted"
+        yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
+    figures = "figures" if params.secure_aggregation else "scores"
+    yield f"{figures} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
+    yield "models go to", "the sites that take part, and whomever they pass them on to"
+
+
+def _list_cautions(review: Review) -> Iterator[str]:
+    proposal = review.study.proposal
+    if review.view.stage != "proposed":
+        return
+    if proposal.files:
+        yield (
+            "even in a sandbox, the code can send the data set to Kafka, other sites and the policy's hosts, and can "
+            "evade any noise; only your review prevents this"
+        )
+    if review.study.pretrained:
+        yield f"the site downloads {review.study.pretrained} from the hub, where its author can change it"
+        yield "the download fails unless site.yaml lists the hub under hosts, or shares a cache (flobc docs sites)"
+    if review.study.options and review.study.options.where:
+        yield "two studies whose criteria differ by few patients reveal these patients; compare it with earlier ones"
+    if proposal.start is not None and not proposal.start.study:
+        yield "the proposer has chosen the first model's weights, with which it can ask about single patients"
+    if proposal.rounds:
+        yield from _list_training_cautions(review)
+
+
+def _list_training_cautions(review: Review) -> Iterator[str]:
+    proposal = review.study.proposal
+    if (rule := proposal.genesis.params.aggregation.rule) != MEAN:
+        yield f"the rule {rule} may make a step from fewer sites than the minimum, so models may reveal single updates"
+    if proposal.genesis.params.secure_aggregation:
+        yield "no update is scored, so a site with a mistake keeps its weight, and one site can stop all progress"
+        if proposal.min_sites < len(proposal.trainers):
+            yield "if a site misses a round, the sums before and after it differ by about its update; see --min-sites"
+    if proposal.keep_updates:
+        size_bytes = count_update_bytes(proposal)
+        kept = "masked updates" if proposal.genesis.params.secure_aggregation else "updates"
+        yield f"each validator keeps all {kept} ({show_size(size_bytes)}), and can give them to an auditor"
+    if proposal.min_sites < FEWEST_HIDING:
+        yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
+    for name, size in proposal.sizes.items():
+        if len(proposal.sizes) == len(proposal.trainers) > 1 and 2 * size > sum(proposal.sizes.values()):
+            yield f"{name} has most of the weight, so it can control the model, and the models resemble its updates"
+    if proposal.min_validators == 1:
+        yield "a single validator may be left to decide alone"
+    count = len(_list_validators(review))
+    if count and not get_fault_tolerance(count):
+        yield "with fewer than 4 validators, the study stops if one of them fails"
+    if proposal.genesis.task.startswith(f"{SCRIPT}:"):
+        yield "only the script reads the data, so each example that it states counts as a patient"
+    training = decode_train_settings(proposal.genesis.training)
+    examples = training.fewest_examples
+    if not proposal.genesis.params.privacy.noise and 0 < examples < FEWEST_EXAMPLES:
+        unit = "step" if training.optimizer == OWN_OPTIMIZER else "example"
+        yield f"an update is learnt from only {show_count(examples, unit)}, so validators may reconstruct them"
+
+
+def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:
+    """Return a study with the approved one that it resembles. **Raises** FlobcError."""
+    proposed = read_study(client, overview, view)
+    earlier = overview.studies[: overview.studies.index(view)]
+    approved = [read_study(client, overview, other) for other in earlier if other.is_reviewed]
+    # A difference helps only if it is from the same task, and an approval holds only for its data set.
+    alike = [other for other in approved if other.proposal.dataset == view.dataset and _is_alike(other, proposed)]
+    return Review(overview, view, proposed, alike[-1] if alike else None)
+
+
+def _is_alike(first: ProposedStudy, second: ProposedStudy) -> bool:
+    files = first.proposal.files.keys()
+    if files or second.proposal.files:
+        return bool(files & second.proposal.files.keys())
+    return first.proposal.kind == second.proposal.kind

@@ -1,0 +1,286 @@
+"""The folder through which a site and the supervisor of one study talk.
+
+The site writes ``input``, which the study can only read. The study writes ``work``. Its code may have put anything
+there, so the site follows no link out of that folder, and verifies the model that it takes from it.
+
+::
+
+    input/plan.json         what the nodes need to know     work/progress.json   what the supervisor sees
+    input/files/SETTING     the file of FLOBC_SETTING       work/result.zip      the model's folder and the chain
+    input/...               the same as a job's             work/measurement.json
+                                                            work/updates.zip     the chain with readable updates
+                                                            work/NODE/           a node's data
+    input/ROLE.key          the key of a node               work/NODE.log        its log
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import zipfile
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pydantic import BaseModel, SecretStr, ValidationError
+
+from flobc.adapters.detached_processes import DetachedProcess
+from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, sync_directory
+from flobc.adapters.filesystem.key_files import encode_key
+from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.analysis.site_table import SiteTable
+from flobc.errors import DataError, FlobcError, describe_origin
+from flobc.learning.data.party_files import new_directory
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import get_chain_id
+from flobc.studies.rules.checks import SiteMeasurement
+from flobc.studies.rules.consent import compute_trainer_budget, derive_node_seed
+from flobc.studies.site.delivered_files import verify_result
+from flobc.studies.site.directory import SiteSecrets
+from flobc.studies.site.job_folder import MAX_FIGURES_BYTES
+from flobc.study_proof.documents import encode_document
+from flobc.study_proof.federation import FederationFile
+from flobc.study_proof.proof import StartedStudy, build_proof
+
+if TYPE_CHECKING:  # it imports Kafka's and gRPC's libraries, which the commands of a site do not need
+    from flobc.runtime.credentials import KafkaAccess
+
+PLAN = "plan.json"
+PROGRESS = "progress.json"
+RESULT = "result.zip"
+MEASUREMENT = "measurement.json"
+KEPT_UPDATES = "updates.zip"
+NODES = ("explorer", "trainer", "validator", "ledger", "redis")
+"""The processes of a study, in the order in which they are stopped."""
+_MAX_PROGRESS_BYTES = 1 << 18
+"""Enough for the table of the largest federation."""
+
+
+class Plan(BaseModel):
+    """What a study's nodes need to know beside its genesis.
+
+    Attributes:
+        listen: Where the site's validator listens, or None if the site has none.
+        validators: The addresses of all validators, as this site reaches them.
+        dp_epsilon: The trainer's privacy budget, or None without noise.
+        environment: Variables for all nodes.
+        data: The digest of the data set to which the site has consented.
+    """
+
+    dataset: str
+    rounds: int
+    seed: int
+    listen: str | None
+    validators: tuple[str, ...]
+    dp_epsilon: float | None
+    environment: dict[str, str]
+    data: str
+
+    @property
+    def other_validators(self) -> tuple[str, ...]:
+        """The addresses of the other sites' validators."""
+        return self.validators[1:] if self.listen else self.validators
+
+
+class Progress(BaseModel):
+    """What a study's supervisor sees. The texts may quote the site's data, so they stay at the site.
+
+    Attributes:
+        height: The newest block of the site's ledger, or None if the ledger does not answer yet.
+        ledger: The ledger's address.
+        explorer: The explorer's address.
+        problems: Sentences about nodes that do not take part, here or at other sites.
+        failure: Why the supervisor ends.
+        site_table: The table of sites, at a recent block.
+        has_other_data: Whether the supervisor ends because the data set is not the one in its plan.
+        is_stalled: Whether the next block is overdue.
+        has_invalid_chain: Whether it ends because the full verification has failed.
+    """
+
+    height: int | None = None
+    ledger: str | None = None
+    explorer: str | None = None
+    problems: tuple[str, ...] = ()
+    failure: str | None = None
+    site_table: SiteTable | None = None
+    has_other_data: bool = False
+    is_stalled: bool = False
+    has_invalid_chain: bool = False
+
+
+def get_node(work: Path, name: str) -> DetachedProcess:
+    """Return one of ``NODES``."""
+    return DetachedProcess(name, work / name / "pid", work / f"{name}.log")
+
+
+class StudyFolder:
+    """The site's side of a study's folder. Methods **raise** OSError."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.input = root / "input"
+        self.work = root / "work"
+
+    def create(self) -> None:
+        """Create the folder durably. If it is missing later, the trainer's count of its updates is lost."""
+        self.root.parent.mkdir(0o700, exist_ok=True)
+        self.work.mkdir(parents=True, exist_ok=True)
+        for folder in (self.root, self.root.parent):
+            sync_directory(folder)
+
+    def write_input(
+        self,
+        study: StartedStudy,
+        federation: FederationFile,
+        keys: SiteSecrets,
+        kafka: KafkaAccess,
+        environment: Mapping[str, str],
+        data: str,
+    ) -> None:
+        """Begin the input of a stopped study anew. It gets keys of its own, and never the site's signing key.
+
+        ``data`` is the digest of its data set. ``write_job_input`` adds the task.
+        """
+        proposed = study.proposed
+        own = proposed.version.get_card(keys.identity.public_key)
+        cards = [card for card in proposed.version.cards if card.name in study.consents]
+        settings, kafka_files = _split_access(kafka)
+        files = {
+            "genesis": encode(study.genesis),
+            "study": encode_document(build_proof(federation, study)),
+            "grpc_ca": "".join(card.certificate for card in cards).encode(),
+            "grpc_certificate": own.certificate.encode(),
+            "grpc_key": keys.tls_key.encode(),
+            **kafka_files,
+        }
+        contents = {
+            PLAN: _build_plan(study, own.name, {**environment, **settings}, data).model_dump_json(indent=2).encode(),
+            "trainer.key": encode_key(derive_node_seed(keys.identity, proposed.id, "trainer")).encode(),
+            "validator.key": encode_key(derive_node_seed(keys.identity, proposed.id, "validator")).encode(),
+            **{f"files/{name}": content for name, content in files.items()},
+        }
+        shutil.rmtree(self.input, ignore_errors=True)
+        for name, content in contents.items():
+            (self.input / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.input / name).write_bytes(content)
+        with suppress(OSError):  # the study's code may have put anything there
+            (self.work / PROGRESS).unlink()
+
+    def renew_kafka_files(self, kafka: KafkaAccess) -> None:
+        """Give a running study the site's present token and certificates for Kafka. **Raises** OSError."""
+        for name, content in _split_access(kafka)[1].items():
+            path = self.input / "files" / name
+            if path.exists() and path.read_bytes() != content:
+                # Outside ``files``, where the supervisor takes each name for a setting.
+                (renewed := self.input / name).write_bytes(content)
+                renewed.replace(path)
+
+    def read_plan(self) -> Plan:
+        """Return the plan that ``write_input`` has written."""
+        return Plan.model_validate_json((self.input / PLAN).read_bytes())
+
+    def read_progress(self) -> Progress:
+        """Return what the supervisor has reported since its start."""
+        try:
+            return Progress.model_validate_json(read_regular(self.work / PROGRESS, _MAX_PROGRESS_BYTES) or b"{}")
+        except (DataError, OSError, ValidationError):
+            return Progress(problems=("The supervisor's report is damaged.",))
+
+    def count_published(self, study: StartedStudy, trainer: bytes) -> int | None:
+        """Return how many updates the stopped trainer has signed, or None if that is unknown."""
+        if not self.work.is_dir() or study.genesis.code:  # a study's own code could have changed the file
+            return None
+        try:
+            header = FileLastHeader(self.work / "trainer" / "signed", get_chain_id(study.genesis), trainer).load()
+        except (DataError, OSError):
+            return None
+        return 0 if header is None else header.updates
+
+    def has_result(self) -> bool:
+        """Return whether the supervisor has stopped the trainer for good, and exported the model."""
+        return (self.work / RESULT).exists()
+
+    def read_measurement(self) -> SiteMeasurement:
+        """Return what the supervisor has measured before it wrote the result."""
+        try:
+            return SiteMeasurement.model_validate_json(read_regular(self.work / MEASUREMENT, MAX_FIGURES_BYTES) or b"")
+        except (DataError, OSError, ValidationError):
+            return SiteMeasurement(failure="The file with the site's figures is missing, damaged or too large.")
+
+    def take_result(self, study: StartedStudy, out: Path) -> bytes:
+        """Copy the model and the chain to ``out``, and return the model's digest. **Raises** like ``verify_result``."""
+        try:
+            if out.exists():
+                return verify_result(study, out).model
+            with (
+                new_directory(out) as folder,
+                open_regular(self.work / RESULT) as file,
+                zipfile.ZipFile(file) as archive,
+            ):
+                # The supervisor compresses nothing, so a small file cannot fill the disk.
+                if sum(entry.file_size for entry in archive.infolist()) > os.fstat(file.fileno()).st_size:
+                    raise DataError("The study's result is compressed.")
+                archive.extractall(folder)  # it creates no links, and nothing outside the folder
+                return verify_result(study, folder).model
+        except FlobcError:
+            raise
+        except Exception as error:  # the errors of zipfile for a damaged file have no common class
+            raise DataError(f"The study's result is damaged ({describe_origin(error)}).") from error
+
+    def take_updates(self, out: Path) -> bool:
+        """Move the auditor's file to ``out`` in a private folder, and return whether it is there now."""
+        taken = self.root / KEPT_UPDATES  # here, the study's code cannot replace it with a link after the check
+        with suppress(FileNotFoundError):
+            (self.work / KEPT_UPDATES).rename(taken)
+        if taken.is_file() and not taken.is_symlink():
+            out.parent.mkdir(0o700, exist_ok=True)
+            taken.rename(out)
+            sync_directory(out.parent)
+        return out.exists()
+
+    def remove(self, logs: Path) -> None:
+        """Delete the keys and data of a stopped study, and keep its logs in ``logs``."""
+        logs.parent.mkdir(0o700, exist_ok=True)
+        logs.mkdir(exist_ok=True)
+        for path in self.work.glob("*.log"):
+            with suppress(DataError, OSError), open_regular(path) as source, (logs / path.name).open("wb") as copy:
+                shutil.copyfileobj(source, copy)
+        # In one step, because a half-deleted folder would look like that of a trainer that has published nothing.
+        removed = self.root.with_name(f".{self.root.name}")
+        self.root.rename(removed)
+        shutil.rmtree(removed, ignore_errors=True)
+
+
+def _build_plan(study: StartedStudy, name: str, environment: dict[str, str], data: str) -> Plan:
+    addresses = study.validator_addresses
+    listen = None
+    if name in addresses:
+        host, _, port = addresses[name].rpartition(":")
+        is_local = host in ("localhost", "127.0.0.1")
+        listen = f"{'127.0.0.1' if is_local else '[::]'}:{port}"
+        # First, because it is the nearest. A firewall may not route the public address back into the site.
+        addresses = {name: f"127.0.0.1:{port}"} | {other: addresses[other] for other in addresses if other != name}
+    proposal = study.proposed.proposal
+    return Plan(
+        dataset=proposal.dataset,
+        rounds=proposal.rounds,
+        seed=proposal.seed,
+        listen=listen,
+        validators=tuple(addresses.values()),
+        dp_epsilon=compute_trainer_budget(study.proposed),
+        environment=environment,
+        data=data,
+    )
+
+
+def _split_access(kafka: KafkaAccess) -> tuple[dict[str, str], dict[str, bytes]]:
+    """Return the settings for Kafka as variables, and the contents of those that name files."""
+    variables = {}
+    files = {}
+    for name, value in kafka:
+        if isinstance(value, Path):
+            files[name] = value.read_bytes()
+        elif value is not None and name != "http_proxy":  # nodes use the site's own proxy
+            variables[f"FLOBC_{name.upper()}"] = value.get_secret_value() if isinstance(value, SecretStr) else value
+    return variables, files

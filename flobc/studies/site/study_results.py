@@ -1,0 +1,256 @@
+"""Turn what the sites have signed, and the study's chain, into the content of its results page (STUDY-21)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from flobc.analysis.delivered_model import choose_height
+from flobc.errors import DataError
+from flobc.learning.data.table_encoding import read_encoding
+from flobc.protocol.genesis import get_chain_id
+from flobc.studies.results.figures import parse_figures
+from flobc.studies.results.methods import (
+    describe_inputs,
+    describe_last_settings,
+    describe_settings,
+    describe_split,
+    describe_task,
+    describe_training,
+)
+from flobc.studies.results.results import Results, SiteResult
+from flobc.studies.rules.recomputing import describe_recomputed
+from flobc.studies.rules.reports import IgnoredReport, Outcome, find_reported_model
+from flobc.studies.site.delivered_files import open_result_chain
+from flobc.study_proof.chain_study import build_annotations
+from flobc.study_proof.documents import require
+from flobc.study_proof.records import Gap, Proposal
+
+_GAPS: dict[Gap, str] = {
+    "": "",
+    "privacy": "publishes no figures, because they would have no differential privacy",
+    "task": "has no figures, because the task shows no test examples",
+    "failure": "could not measure the model",
+}
+_SCALING = (
+    "All sites used the means and standard deviations of the proposal's schema. Unless the proposer supplied others, "
+    "these are rounded figures of all its included rows, also those for validation and test."
+)
+_EARLIER_SCALING = "All sites used the earlier model's means and standard deviations, from the proposal's schema."
+_ENDS = {
+    "declined": "declined",
+    "withdrawn": "withdrew",
+    "failed": "failed",
+    "finished": "finished, but these results lack its report",
+}
+
+
+@dataclass(frozen=True)
+class Delivery:
+    """A study's ``outcome`` without the reports of other models, and what its chain says about its ``model``.
+
+    ``training`` has sentences for the methods. ``settings`` are those of them that a series shows too.
+    """
+
+    outcome: Outcome
+    model: bytes | None
+    training: tuple[str, ...]
+    settings: tuple[str, ...]
+    remarks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    has_chain: bool = False
+    height: int | None = None
+
+
+def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
+    """Return what a study has delivered. ``chain`` is its verified export, if there is one. **Raises** FlobcError."""
+    study = outcome.study
+    proposal = study.proposed.proposal
+    if chain is None:
+        model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
+        settings = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
+        return Delivery(_ignore_others(outcome, model), model, settings, settings)
+    with open_result_chain(chain) as reader:
+        height = choose_height(reader)
+        model = reader.require_block(height).header.model if height else study.genesis.initial_model
+        settings = tuple(describe_last_settings(reader))
+        training, remarks = describe_training(reader, build_annotations(study).sites, height)
+    return Delivery(_ignore_others(outcome, model), model, training, settings, remarks, has_chain=True, height=height)
+
+
+def _ignore_others(outcome: Outcome, model: bytes | None) -> Outcome:
+    reports = {name: report for name, report in outcome.reports.items() if report.model == model}
+    others = {IgnoredReport(name, "of another model") for name in outcome.reports if name not in reports}
+    return replace(outcome, reports=reports, ignored=tuple(sorted({*outcome.ignored, *others})))
+
+
+def build_results(delivery: Delivery) -> Results:
+    """Return the results of one study. Each invited site has its figures, or a gap with the reason."""
+    proposal = delivery.outcome.study.proposed.proposal
+    return Results(
+        title=proposal.name,
+        purpose=proposal.purpose,
+        kind=proposal.kind,
+        sites=tuple(_describe_site(delivery, name) for name in proposal.sites),
+        methods=(*_describe_proposal(proposal), *delivery.training, *_describe_design(delivery)),
+        notes=tuple(_list_notes(delivery)),
+        provenance=(_name_federation(delivery), *_list_provenance(delivery)),
+    )
+
+
+def build_series_results(folds: Sequence[Delivery]) -> Results:
+    """Return each held-out site's results of the model that the others have trained.
+
+    **Raises** DataError unless the studies are of one series.
+    """
+    studies = [fold.outcome.study.proposed for fold in folds]
+    terms = {
+        (study.record.federation, study.proposer, each.series, each.sites, each.rounds, each.schema, each.genesis)
+        for study in studies
+        for each in [study.proposal]
+    }
+    require(len(terms) == 1 and studies[0].proposal.series, "the studies are not of one series")
+    proposal = studies[0].proposal
+    by_site = {study.proposal.held_out[0]: fold for study, fold in zip(studies, folds, strict=True)}
+    require(len(by_site) == len(folds), "two studies of the series hold out the same site")
+    sites = (
+        _describe_site(by_site[name], name)
+        if name in by_site
+        else SiteResult(name, None, "these results lack the study without it", is_external=True)
+        for name in proposal.sites
+    )
+    design = (
+        f"Each site was held out in turn. The others trained a model for {proposal.rounds} rounds, and chose the best "
+        "round on their own validation patients. The held-out site then measured this model."
+    )
+    recomputed = ((f"recomputed without {name}", describe_recomputed(fold.outcome)) for name, fold in by_site.items())
+    trained = (f"Without {name}: {', '.join(fold.outcome.study.trainers)}." for name, fold in by_site.items())
+    return Results(
+        title=proposal.series,
+        purpose=proposal.purpose,
+        kind="leave-one-site-out",
+        sites=tuple(sites),
+        methods=(
+            *_describe_proposal(proposal),
+            design,
+            *_merge_settings(by_site),
+            f"These sites trained. {' '.join(trained)}",
+        ),
+        notes=tuple(dict.fromkeys(note for fold in folds for note in (*_list_notes(fold), *_list_departures(fold)))),
+        provenance=(
+            _name_federation(folds[0]),
+            *((f"study {each.proposal.name}", each.id.hex()) for each in studies),
+            *recomputed,
+        ),
+    )
+
+
+def describe_absence(outcome: Outcome, name: str) -> str:
+    """Return why an invited site has no report."""
+    status = outcome.statuses.get(name)
+    has_left = status is not None and status.state != "finished"  # this is signed, but the ignored reports are not
+    if not has_left and IgnoredReport(name, "of another model") in outcome.ignored:
+        return "reported on another model"
+    if status is None:
+        return "has not reported" if name in outcome.study.consents else "took no part"
+    return ": ".join(filter(None, (_ENDS[status.state], status.reason)))
+
+
+def _describe_site(delivery: Delivery, name: str) -> SiteResult:
+    outcome = delivery.outcome
+    proposed = outcome.study.proposed
+    remarks = delivery.remarks.get(name, ())
+    report = outcome.reports.get(name)
+    if report is None:
+        is_external = name not in proposed.proposal.trainers
+        return SiteResult(name, None, describe_absence(outcome, name), is_external=is_external, remarks=remarks)
+    return SiteResult(
+        name=name,
+        figures=parse_figures(report.figures) if report.figures else None,
+        gap=_GAPS[report.gap],
+        is_external=report.is_external,
+        may_have_trained=report.may_have_trained,
+        remarks=(*remarks, *(["its data was changed during the study"] if report.has_changed_data else [])),
+        signer=next(card.key.hex() for card in proposed.version.cards if card.name == name),
+    )
+
+
+def _describe_proposal(proposal: Proposal) -> Iterator[str]:
+    yield from describe_task(proposal.genesis, has_model=proposal.kind != "description")
+    if proposal.kind == "description":
+        return
+    try:
+        schema = read_encoding(json.loads(proposal.schema), "The schema") if proposal.schema else None
+    except (DataError, ValueError, AttributeError, RecursionError):
+        yield "The proposal's schema cannot be read."
+        return
+    yield from describe_inputs(schema, _SCALING if proposal.start is None else _EARLIER_SCALING)
+    if proposal.rounds:
+        yield from describe_split(proposal.genesis, schema)
+
+
+def _merge_settings(folds: Mapping[str, Delivery]) -> Iterator[str]:
+    for sentence in dict.fromkeys(each for fold in folds.values() for each in fold.settings):
+        names = [name for name, fold in folds.items() if sentence in fold.settings]
+        yield sentence if len(names) == len(folds) else f"Without {' or '.join(names)}: {sentence}"
+
+
+def _describe_design(delivery: Delivery) -> Iterator[str]:
+    proposal = delivery.outcome.study.proposed.proposal
+    if proposal.start is not None:
+        origin = f"the model of the study {proposal.start.study}" if proposal.start.study else "a given model"
+        yield f"Training began with {origin}." if proposal.rounds else f"The sites measured {origin}, unchanged."
+    if proposal.held_out:
+        yield f"Held out from training and from the choice of the model: {', '.join(proposal.held_out)}."
+
+
+def _list_notes(delivery: Delivery) -> Iterator[str]:
+    outcome = delivery.outcome
+    proposal = outcome.study.proposed.proposal
+    if outcome.stop is not None:
+        yield f"{outcome.study.proposed.proposer} stopped the study {proposal.name}: {outcome.stop.reason}"
+    if proposal.start is not None and not proposal.start.study:
+        yield (
+            "No study of this federation delivered the earlier model, so the sites cannot tell whether their patients "
+            "trained it. If they did, the results are too good."
+        )
+    if delivery.height == 0:
+        first = "an untrained model" if proposal.start is None else "the earlier model unchanged"
+        yield f"No round of {proposal.name} lowered the validators' loss, so the study delivers {first}."
+    if proposal.rounds and not delivery.has_chain:
+        yield (
+            f"This page was made without the chain of {proposal.name}, so it does not say who missed a round. A site "
+            "that finished the study has the chain and the model."
+        )
+    if proposal.genesis.params.privacy.noise and any(report.figures for report in outcome.reports.values()):
+        yield "The training had differential privacy, but the figures on this page have no noise."
+    yield from map(str, outcome.ignored)
+
+
+def _list_departures(delivery: Delivery) -> Iterator[str]:
+    outcome = delivery.outcome
+    for name in outcome.study.trainers:
+        clauses = (
+            *delivery.remarks.get(name, ()),
+            *([] if name in outcome.reports else [describe_absence(outcome, name)]),
+        )
+        if clauses:
+            yield f"In {outcome.study.proposed.proposal.name}, {name}: {'; '.join(clauses)}."
+
+
+def _name_federation(delivery: Delivery) -> tuple[str, str]:
+    proposed = delivery.outcome.study.proposed
+    return "federation", f"{proposed.version.name}, {proposed.record.federation.hex()}"
+
+
+def _list_provenance(delivery: Delivery) -> Iterator[tuple[str, str]]:
+    study = delivery.outcome.study
+    yield "study", f"{study.proposed.id.hex()}, proposed by {study.proposed.proposer}"
+    if study.proposed.proposal.rounds:
+        yield "chain", get_chain_id(study.genesis).hex()
+        yield "recomputed from the updates", describe_recomputed(delivery.outcome)
+    if delivery.model is not None:
+        yield "model", delivery.model.hex()
+    if releases := sorted({report.software for report in delivery.outcome.reports.values()}):
+        yield "measured with", f"FLoBC {', '.join(releases)}"

@@ -1,0 +1,89 @@
+"""Compare a site's table with a study's schema, and say for each difference what it is about (STUDY-18)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import cached_property
+from hashlib import sha256
+from pathlib import Path
+
+import numpy as np
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import Column, normalise, read_numbers
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.disclosure import Persons, winsorise
+from flobc.learning.data.eligibility import select_eligible
+from flobc.learning.data.loader import describe_left_out, read_schema, read_tables
+from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.table_encoding import Label, TableEncoding, drop_unlabelled
+from flobc.learning.data.task_uri import TaskUri, parse_criterion
+from flobc.studies.rules.checks import MAX_SENTENCE, Finding, Topic
+from flobc.text.did_you_mean import suggest
+
+_TOPICS: dict[str, Topic] = {"category": "codes", "number": "units"}
+"""By the kind of a column. Dates differ between sites by nature."""
+
+
+class TableCheck:
+    """The table at ``path``, for a task with these ``options``. The constructor and all methods **raise** DataError."""
+
+    def __init__(self, path: Path, schema: Path, options: TaskUri) -> None:
+        self._path = path
+        self._table = read_tables(path)
+        self._schema = read_schema(schema)
+        self._options = options
+
+    def require_columns(self) -> None:
+        """Check that the table has every column that the study reads. The error names all that it lacks."""
+        schema = self._schema
+        options = self._options
+        dividing = (options.group_by or schema.group_by, options.split_by or schema.split_by)
+        needed = (schema.label.name, *schema.inputs, *dividing, *(parse_criterion(each)[0] for each in options.where))
+        present = self._table.columns
+        spare = [name for name in present if name not in needed]
+        missing = [name for name in dict.fromkeys(needed) if name and name not in present]
+        if missing:
+            raise DataError(" ".join(f"The table has no column {name!r}{suggest(name, spare)}" for name in missing))
+
+    @cached_property
+    def _included(self) -> Table:
+        return drop_unlabelled(select_eligible(self._table, self._options.where)[0], self._schema.label.name)[0]
+
+    def hash_rows(self) -> str:
+        """Return the digest of the places of the rows that are eligible and have an outcome."""
+        return sha256(" ".join(map(self._included.locate, range(len(self._included)))).encode()).hexdigest()
+
+    def list_findings(self, min_patients: int) -> Iterator[Finding]:
+        """Yield the signs of other codes and other units, and of data that is not read.
+
+        Other members can notice a warning, because the site then waits. So what few patients cause is only a note.
+        """
+        schema = self._schema
+        table = self._included
+        persons = Persons(table, schema, min_patients)
+        label = schema.label
+        target = () if label.classes else (Column(label.name, "number", label.mean, label.scale),)
+        for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
+            alone = TableEncoding(Label(label.name, classes=("",)), (column,))  # no class is compared
+            common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
+            for sentence in common or compare_with_schema(table, alone, "the study"):
+                text = sentence if common else f"Because of a few patients, {sentence}"
+                yield Finding(
+                    topic=_TOPICS[column.kind], level="warning" if common else "note", sentence=text[:MAX_SENTENCE]
+                )
+        for sentence in describe_left_out(self._path):
+            yield Finding(topic="data", level="warning", sentence=sentence[:MAX_SENTENCE])
+
+
+def _omit_rare(column: Column, persons: Persons) -> Table:
+    """Return one column as a table, without the outliers or the unknown values that too few persons have."""
+    table = replace(persons.table, columns={column.name: persons.table.columns[column.name]})
+    if column.kind == "category":
+        is_known = np.array([normalise(cell) in column.values for cell in table.columns[column.name]])
+        is_kept = is_known | (persons.count(is_known.tolist())[False] >= persons.min_patients)
+    else:
+        numbers = read_numbers(column, table)
+        is_kept = np.isnan(numbers) | (numbers == winsorise(numbers, persons.numbers, persons.min_patients))
+    return table.select(np.flatnonzero(is_kept).tolist())

@@ -1,0 +1,143 @@
+"""Derive a study's chain from its proposal and its Start, and prove this to others (STUDY-5, STUDY-6, STUDY-11).
+
+Sites, the board and auditors all call ``read_start``. The genesis that it returns has the digest of the Start as its
+salt. The Start holds the consents, and each of them names the proposal. So any other byte gives another chain id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import ClassVar
+
+from flobc.protocol.configuration import Configuration
+from flobc.protocol.encoding import Signature, encode
+from flobc.protocol.genesis import Genesis, validate_keys, validate_recorded_genesis
+from flobc.protocol.params import set_known_to_differ, set_sizes
+from flobc.study_proof.documents import require
+from flobc.study_proof.federation import FederationFile, validate_federation
+from flobc.study_proof.proposals import ProposedStudy, read_proposal
+from flobc.study_proof.records import BoardRecord, Consent, Start, decode_body, verify_record
+
+
+@dataclass(frozen=True)
+class StartedStudy:
+    """A study with a valid Start: the ``consents`` by the names of their sites, and the chain's genesis.
+
+    The genesis of a study without rounds has no members, so no chain can have it.
+    """
+
+    proposed: ProposedStudy
+    start: BoardRecord
+    consents: Mapping[str, Consent]
+    genesis: Genesis
+
+    @property
+    def trainers(self) -> tuple[str, ...]:
+        """The names of the sites that train."""
+        return tuple(name for name in self.proposed.proposal.trainers if name in self.consents)
+
+    @property
+    def names(self) -> dict[bytes, str]:
+        """The site's name for the key of each trainer and validator."""
+        return {key: name for name in self.trainers for key in self.consents[name].node_keys}
+
+    @property
+    def validator_addresses(self) -> dict[str, str]:
+        """Each validator's HOST:PORT, by the name of its site."""
+        addresses = {}
+        for card in self.proposed.version.cards:
+            if (consent := self.consents.get(card.name)) and consent.validator:
+                host, _, port = card.address.rpartition(":")
+                addresses[card.name] = f"{host}:{int(port) + consent.slot}"
+        return addresses
+
+
+@dataclass(frozen=True)
+class StudyProof:
+    """The content of ``study.json``. The Start follows from the other records, except for its signature."""
+
+    FORMAT: ClassVar[str] = "flobc-study"
+
+    federation: FederationFile
+    proposal: BoardRecord
+    consents: tuple[BoardRecord, ...]
+    start_signature: Signature
+
+
+def read_consent(study: ProposedStudy, record: BoardRecord) -> Consent:
+    """Return an invited site's consent to this study (STUDY-5). **Raises** UsageError if it is invalid."""
+    require(study.version.find_card(record.site), "a consent is from no member")
+    card = study.version.get_card(record.site)
+    require(verify_record(record, study.record.federation), f"the consent of {card.name} is not the signed one")
+    consent = decode_body(Consent, record)
+    require(consent.study == study.id, f"the consent of {card.name} is for another study")
+    require(card.name in study.proposal.sites, f"{card.name} is not invited")
+    has_port = card.address and int(card.address.rpartition(":")[2]) + consent.slot < 2**16
+    require(consent.validator is None or has_port, f"{card.name} has no address for a validator")
+    require(consent.validator is None or card.name in study.proposal.trainers, f"{card.name} may only measure")
+    validate_keys("nodes", sorted(consent.node_keys), "consent's")
+    return consent
+
+
+def describe_shortage(proposed: ProposedStudy, consents: Mapping[str, Consent]) -> str | None:
+    """Return why these consents, by site name, are too few to start the study, or None."""
+    proposal = proposed.proposal
+    counted = [name for name in proposal.sites if name not in proposal.held_out]
+    missing = [name for name in counted if name not in consents]
+    if (count := len(counted) - len(missing)) < proposal.min_sites:
+        return f"the study has {count} of the {proposal.min_sites} sites that it needs, and lacks {', '.join(missing)}"
+    if (count := sum(bool(consent.validator) for consent in consents.values())) < proposal.min_validators:
+        return (
+            f"the study has {count} of the {proposal.min_validators} validators that it needs; to validate, a site "
+            "needs an address and enough patients, and with a privacy budget other data (validation in its policy)"
+        )
+    return None
+
+
+def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
+    """Return the study with its genesis (STUDY-6). No task code runs. **Raises** UsageError if the Start is invalid."""
+    start = decode_body(Start, record)
+    by_key = {item.site: read_consent(study, item) for item in start.consents}
+    require([item.site for item in start.consents] == sorted(by_key), "a consent is listed twice or out of order")
+    is_signed = record.site == study.record.site and verify_record(record, study.record.federation)
+    require(is_signed and start.study == study.id, f"{study.proposer} did not start the study with these consents")
+    consents = {card.name: by_key[card.key] for card in study.version.cards if card.key in by_key}
+    shortage = describe_shortage(study, consents)
+    require(shortage is None, str(shortage))
+    sizes = {consent.trainer: study.proposal.sizes.get(name, 0) for name, consent in consents.items()}
+    differing = (consent.trainer for name, consent in consents.items() if name in study.proposal.known_to_differ)
+    genesis = replace(
+        study.proposal.genesis,
+        salt=record.digest,
+        params=set_known_to_differ(set_sizes(study.proposal.genesis.params, sizes), differing),
+        trainers=tuple(sorted(consents[name].trainer for name in study.proposal.trainers if name in consents)),
+        validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
+    )
+    if study.proposal.rounds:
+        validate_recorded_genesis(genesis)
+    return StartedStudy(study, record, consents, genesis)
+
+
+def validate_configuration(study: StartedStudy, configuration: Configuration) -> None:
+    """Check that a plan of the study's chain stays within the consents (STUDY-11). **Raises** DataError."""
+    genesis = study.genesis
+    is_same = (configuration.params, configuration.training) == (genesis.params, genesis.training)
+    require(is_same, "the validators changed the settings to which the sites consented")
+    require(set(configuration.validators) <= set(genesis.validators), "a validator was added without a consent")
+    require(len(configuration.validators) >= study.proposed.proposal.min_validators, "too many validators were removed")
+
+
+def build_proof(federation: FederationFile, study: StartedStudy) -> StudyProof:
+    """Return all that an auditor needs to derive the study's chain id from the federation's id."""
+    return StudyProof(
+        federation, study.proposed.record, decode_body(Start, study.start).consents, study.start.signature
+    )
+
+
+def read_proof(proof: StudyProof, federation_id: bytes | None = None) -> StartedStudy:
+    """Return the proved study. Without an id, the proof's own federation is trusted. **Raises** UsageError."""
+    validate_federation(proof.federation, federation_id or proof.federation.id)
+    study = read_proposal(proof.federation, proof.proposal)
+    body = encode(Start(study.id, proof.consents))
+    return read_start(study, replace(proof.proposal, kind=Start.__name__, body=body, signature=proof.start_signature))

@@ -1,0 +1,231 @@
+"""Check that a proposal says all that would run, without running any of it (STUDY-4)."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import tokenize
+from dataclasses import dataclass, replace
+
+from flobc.errors import PACKAGES
+from flobc.learning.data.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name, validate_paths
+from flobc.learning.task_api.train_settings import BUDGET_NAME, decode_train_settings
+from flobc.learning.tasks.registry import SCRIPT, shipped_names, split_flower_name, split_script_name
+from flobc.learning.tasks.task_code import PROJECT
+from flobc.learning.user_code.importing import compute_listing_digest
+from flobc.learning.user_code.plugins import list_plugin_rules
+from flobc.protocol.genesis import validate_genesis, validate_secure_aggregation
+from flobc.protocol.identity import Identity
+from flobc.protocol.params import is_trust_by_evidence, omit_agreements, set_sizes
+from flobc.protocol.versions import is_current
+from flobc.study_proof.documents import require, validate_names, validate_text
+from flobc.study_proof.federation import FederationFile, FederationVersion
+from flobc.study_proof.records import BoardRecord, Proposal, decode_body, verify_record
+
+SCHEMA = "schema.json"
+"""The name under which a study's task finds its schema."""
+_SOURCE = re.compile(r"([\w-]{1,100}/){0,8}[\w-]{1,100}\.py", re.ASCII)
+_ANY_VALIDATORS = tuple(sorted(Identity.from_seed(bytes([index]) * 32).public_key for index in range(2)))
+_MAX_TASK_CHARACTERS = 4096
+"""Enough for a name with hundreds of dropped columns. The limit bounds the time to parse it."""
+
+
+@dataclass(frozen=True)
+class ProposedStudy:
+    """A valid proposal with its record, and the version of the federation that it names."""
+
+    record: BoardRecord
+    proposal: Proposal
+    version: FederationVersion
+
+    @property
+    def id(self) -> bytes:
+        """The digest to which sites consent. It also covers the federation and the proposer."""
+        return self.record.digest
+
+    @property
+    def proposer(self) -> str:
+        """The name of the site that proposed the study."""
+        return self.version.get_card(self.record.site).name
+
+    @property
+    def approved_sizes(self) -> dict[str, int]:
+        """The sizes that the members have approved, by site that trains. The proposal may have others."""
+        return self.version.get_sizes(self.proposal.dataset, self.proposal.trainers)
+
+    @property
+    def options(self) -> TaskUri | None:
+        """The options of a task without code that reads the data set, or None for any other task."""
+        return find_options(self.proposal)
+
+    @property
+    def pretrained(self) -> str | None:
+        """The name of the model that a task without code downloads, if any. Its author can be anyone."""
+        return self.options.model if self.options and is_pretrained(self.options.model) else None
+
+    @property
+    def has_foreign_code(self) -> bool:
+        """Whether anything but FLoBC's own code would run."""
+        return bool(self.proposal.files or self.pretrained)
+
+
+def find_options(proposal: Proposal) -> TaskUri | None:
+    """See ``ProposedStudy.options``. **Raises** UsageError."""
+    kind, _, rest = proposal.genesis.task.partition(":")
+    return parse_data_name(rest) if kind == PREFIX else None
+
+
+def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedStudy:
+    """Return the study that a member of a valid federation has proposed. **Raises** UsageError if it is invalid."""
+    require(verify_record(record, federation.id), "the proposal, with its code and settings, is not the signed one")
+    proposal = decode_body(Proposal, record)
+    version = federation.get_version(proposal.version)
+    require(version.find_card(record.site), "the proposer is no member")
+    validate_names(proposal.name, proposal.dataset, *proposal.sites)
+    validate_text("the purpose", proposal.purpose)
+    _validate_sites(proposal, version)
+    _validate_files(proposal)
+    _validate_readable(proposal)
+    if is_current(proposal.genesis.version):  # the sites have judged an earlier one by its own rules
+        _validate_agreements(proposal)
+        _validate_rules(proposal, version)
+        _validate_task(proposal)
+    _validate_design(proposal)
+    return ProposedStudy(record, proposal, version)
+
+
+def _validate_readable(proposal: Proposal) -> None:
+    genesis = proposal.genesis
+    validate_text("the genesis", genesis.name + genesis.task + genesis.training)
+    limit = _MAX_TASK_CHARACTERS
+    require(len(genesis.task) <= limit, f"the task's name has more than {limit} characters")
+    find_options(proposal)
+    decode_train_settings(genesis.training)
+
+
+def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
+    sites = proposal.sites
+    require(list(sites) == sorted(set(sites)), "the invited sites must be distinct and sorted")
+    cards = {card.name: card for card in version.cards if proposal.dataset in card.sizes}
+    for name in sites:
+        require(name in cards, f"{name} is no member with the data set {proposal.dataset}")
+    held_out = proposal.held_out
+    require(list(held_out) == sorted(set(held_out) & set(sites)), "held-out sites must be invited, distinct and sorted")
+    counted = len(sites) - len(held_out)
+    require(1 <= proposal.min_sites <= counted, f"the minimum of sites must be from 1 to the {counted} invited")
+    able = sum(bool(cards[name].address) for name in proposal.trainers)
+    require(
+        bool(proposal.rounds) <= proposal.min_validators <= able,
+        f"the minimum of validators must be from 1 to the {able} with an address",
+    )
+
+
+def _validate_design(proposal: Proposal) -> None:
+    genesis = proposal.genesis
+    needs_rounds = proposal.held_out or proposal.compare_alone or proposal.keep_updates or genesis.params.privacy.noise
+    require(proposal.rounds or not needs_rounds, "the study has terms of a training, but no rounds")
+    if proposal.series:
+        is_fold = len(proposal.held_out) == 1 and proposal.name == name_fold(proposal.series, proposal.held_out[0])
+        require(is_fold, "a study of a series holds out one site, and has the name of both")
+    if (start := proposal.start) is not None:
+        validate_names(*filter(None, [start.study]))
+        require(len(start.vector) in (0, 4 * genesis.model.size), "the earlier model has another size than the study's")
+
+
+def name_fold(series: str, held_out: str) -> str:
+    """Return the name of the study of a series that holds out this site."""
+    return f"{series}-{held_out}"
+
+
+def _validate_agreements(proposal: Proposal) -> None:
+    params = proposal.genesis.params
+    require(proposal.sizes.keys() <= set(proposal.trainers), "only invited sites that train can have an agreed size")
+    require(all(proposal.sizes.values()), "an agreed size cannot be 0")
+    require(not proposal.sizes or params.weights.weight_by == "examples", "agreed sizes need --weight-by examples")
+    differing = proposal.known_to_differ
+    require(set(differing) <= set(proposal.trainers), "only invited sites that train can be known to differ")
+    require(list(differing) == sorted(set(differing)), "the sites that are known to differ must be distinct and sorted")
+    require(
+        not differing or is_trust_by_evidence(params),
+        "sites can be known to differ only with --scoring joint and --trust penalty",
+    )
+
+
+def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
+    genesis = proposal.genesis
+    params = genesis.params
+    has_keys = genesis.trainers or genesis.validators or params != omit_agreements(params) or params.admission.operator
+    require(not has_keys and params.admission.mode == "allowlist", "only sites that consent may be members of a study")
+    counts_sites = params.sync.scheme == "bsp" and params.sync.min_updates == proposal.min_sites
+    require(counts_sites, "a study needs the scheme bsp, with its minimum of sites as min_updates")
+    require(
+        not list(list_plugin_rules(params)), "a study cannot have plug-in rules, because stewards would not see them"
+    )
+    invited = {card.name: card.key for card in version.cards if card.name in proposal.sites}
+    sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
+    trainers = tuple(sorted(invited.values()))
+    validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=_ANY_VALIDATORS))
+    require(proposal.rounds or not params.secure_aggregation, "the study has secure aggregation, but no rounds")
+    # Any number of validators between these two may start the study.
+    for validators in (proposal.min_validators, len(proposal.trainers)):
+        validate_secure_aggregation(params, validators)
+    training = decode_train_settings(genesis.training)
+    is_one_step = (training.optimizer, training.steps) == ("sgd", 1)
+    require(is_one_step or not params.privacy.noise, "a study with differential privacy takes one step of sgd a round")
+    require(BUDGET_NAME not in json.loads(genesis.training), "a study states no budget, because its rounds give it")
+
+
+def _validate_files(proposal: Proposal) -> None:
+    files = proposal.files
+    for name, content in files.items():
+        require(name == PROJECT or _SOURCE.fullmatch(name), f"{name[:80]!r} is no Python file in the study's folder")
+        require(name.partition("/")[0].removesuffix(".py") not in PACKAGES, f"{name} would replace a part of FLoBC")
+        require(b"\r" not in content, f"{name} has carriage returns, which can hide code on a screen")
+        require(_is_utf8(content), f"{name} is not in UTF-8, so Python would read other code than a steward sees")
+    require(len({name.lower() for name in files}) == len(files), "the names of two files differ only in case")
+    for line in proposal.requirements:
+        # With two spaces, a requirement could pass for a file in the digest's listing.
+        is_plain = line.isprintable() and line[:1].isalnum() and "  " not in line
+        require(files and is_plain, f"{line[:80]!r} is no package that the code requires")
+    digest = compute_listing_digest(files, proposal.requirements) if files else b""
+    require(digest == proposal.genesis.code, "the proposal's code is not that of its genesis")
+
+
+def _is_utf8(source: bytes) -> bool:
+    try:
+        source.decode()
+        return tokenize.detect_encoding(io.BytesIO(source).readline)[0] in ("utf-8", "utf-8-sig")
+    except (UnicodeDecodeError, SyntaxError):
+        return False
+
+
+def _validate_task(proposal: Proposal) -> None:
+    task = proposal.genesis.task
+    validate_paths(task)
+    kind, _, rest = task.partition(":")
+    data = find_options(proposal)
+    require(data is None or not data.start_from, "a task names no earlier model, because the proposal does")
+    expected = SCHEMA if proposal.schema else ""
+    require((data.schema if data else "") == expected, f"a proposal has a schema exactly if its task names {SCHEMA}")
+    require(data is None or data.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")
+    if data is not None and proposal.genesis.params.privacy.noise:
+        # Otherwise one example would change the gradients of all others, and the stated epsilon would be false.
+        require(data.class_weight != BALANCED, f"a study with differential privacy cannot have {BALANCED} weights")
+        require(data.schema or is_pretrained(data.model), "a table with differential privacy needs a schema")
+    if kind in (*shipped_names(), PREFIX):
+        require(not proposal.files, f"the task {kind} takes no code")
+    else:
+        require(_list_entries(kind, rest) & proposal.files.keys(), f"the proposal lacks the code of the task {task}")
+
+
+def _list_entries(kind: str, rest: str) -> set[str]:
+    """Return the files of the study's folder at which a task of this name can begin."""
+    if kind == "flower":
+        return {PROJECT} if split_flower_name(rest)[0] == "." else set()
+    if kind == SCRIPT:
+        kind = split_script_name(rest)[0]
+    if "/" in kind:
+        return set()
+    path = kind.replace(".", "/")
+    return {kind} if kind.endswith(".py") else {f"{path}.py", f"{path}/__init__.py"}

@@ -1,0 +1,306 @@
+"""The records of the board, which site keys sign (STUDY-3)."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Literal, TypeVar
+
+from flobc.errors import DataError, RemoteProtocolError
+from flobc.protocol.earlier_encodings import get_class
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, find_end, tagged
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity, verify_signature
+from flobc.protocol.versions import (
+    PROTOCOL_VERSION,
+    describe_protocol,
+    has_other_version,
+    is_current,
+    is_readable,
+    require_current,
+)
+from flobc.study_proof.documents import require
+from flobc.study_proof.federation import UNSIGNED, Change
+
+MAX_RECORD_BYTES = 1_000_000
+"""Kafka accepts messages of this size by default."""
+
+Kind = Literal["description", "training", "validation"]
+Gap = Literal["", "privacy", "task", "failure"]
+"""Why a report has no figures: they would have no noise, the task shows no test examples, or measuring has failed."""
+
+
+@dataclass(frozen=True)
+class BoardRecord(Signable):
+    """An encoded ``body`` of the class ``kind``, which a site has signed for one federation.
+
+    The kind is the version of the body's format: another layout needs another kind. Only a Proposal follows the
+    protocol version in its genesis (STUDY-16).
+    """
+
+    federation: Digest
+    site: Key
+    kind: str
+    body: bytes
+    signature: Signature = UNSIGNED
+
+    @cached_property
+    def digest(self) -> bytes:
+        """The digest of all that is signed. That of a proposal's record is the id of its study."""
+        return hashlib.sha256(tagged("BoardRecord", self.covered)).digest()
+
+    @property
+    def study(self) -> bytes:
+        """The study that a Consent, Start, Status, Stop or Report names, even if the rest of it is malformed."""
+        return self.body[: len(self.digest)]
+
+
+@dataclass(frozen=True)
+class _ProposalHead:
+    """The fields before a proposal's genesis. They are the same in every protocol version."""
+
+    version: Digest
+    name: str
+    purpose: str
+    sites: tuple[str, ...]
+    dataset: str
+    rounds: U32
+    min_sites: U16
+    min_validators: U16
+    deadline_s: U64
+    seed: U64
+
+
+@dataclass(frozen=True)
+class EarlierModel:
+    """The model from which a study starts. The genesis has its digest (STUDY-19).
+
+    Attributes:
+        study: The name of the federation's study that delivered it, or an empty text.
+        vector: Its coordinates as little-endian float32, or no bytes if they do not fit into a record.
+    """
+
+    study: str
+    vector: bytes
+
+
+@dataclass(frozen=True)
+class Proposal(_ProposalHead):
+    """All that would run at the invited sites.
+
+    Attributes:
+        version: The digest of the federation's version.
+        sites: The names of the invited sites, sorted.
+        rounds: With 0, there is no chain. The sites only describe their data, and measure the model ``start``.
+        min_sites: The fewest sites with which the study starts, and whose updates make a step.
+        min_validators: The fewest validators. Without it, the proposer could leave out all but its own.
+        deadline_s: Until when sites answer, in seconds since 1970.
+        seed: The seed of the first model.
+        genesis: The genesis without members. Its salt is a nonce.
+        files: The task's code by path, with the line ends of Unix.
+        requirements: The lines of the code's requirements.
+        schema: The content of the schema that the task names, or no bytes.
+        sizes: The agreed numbers of examples, by site. Other sites only claim theirs (spec/WEIGHTS.md).
+        known_to_differ: The sorted names of the sites whose low scores cost no trust (TRUST-25).
+        held_out: The sorted names of the sites that neither train nor validate, and only measure the result.
+        series: The common name of studies that each hold out another site, or an empty text.
+        compare_alone: Whether each site also trains alone, and reports that model too.
+        keep_updates: Whether validators keep the updates after the study, for an auditor.
+    """
+
+    genesis: Genesis
+    files: dict[str, bytes]
+    requirements: tuple[str, ...] = ()
+    schema: bytes = b""
+    sizes: dict[str, U64] = field(default_factory=dict)
+    known_to_differ: tuple[str, ...] = ()
+    start: EarlierModel | None = None
+    held_out: tuple[str, ...] = ()
+    series: str = ""
+    compare_alone: bool = False
+    keep_updates: bool = False
+
+    @property
+    def kind(self) -> Kind:
+        """What the study does."""
+        return "training" if self.rounds else "description" if self.start is None else "validation"
+
+    @property
+    def trainers(self) -> tuple[str, ...]:
+        """The invited sites that would train."""
+        return tuple(name for name in self.sites if self.rounds and name not in self.held_out)
+
+    @property
+    def start_digest(self) -> bytes | None:
+        """The digest of the earlier model, if there is one."""
+        return None if self.start is None else self.genesis.initial_model
+
+
+@dataclass(frozen=True)
+class Consent:
+    """A site takes part with these keys. Its validator listens on its card's port plus ``slot``."""
+
+    study: Digest
+    trainer: Key
+    validator: Key | None
+    slot: U16
+
+    @property
+    def node_keys(self) -> tuple[bytes, ...]:
+        """The keys of the site's nodes."""
+        return (self.trainer,) if self.validator is None else (self.trainer, self.validator)
+
+
+@dataclass(frozen=True)
+class Start:
+    """The consents with which the proposer starts the study, in ascending order of site key."""
+
+    study: Digest
+    consents: tuple[BoardRecord, ...]
+
+
+@dataclass(frozen=True)
+class Status:
+    """What a site says about its part. Every state but ``running`` is final."""
+
+    study: Digest
+    state: Literal["running", "finished", "declined", "withdrawn", "failed"]
+    reason: str = ""
+
+
+@dataclass(frozen=True)
+class Stop:
+    """The proposer ends a study without a result."""
+
+    study: Digest
+    reason: str
+
+
+@dataclass(frozen=True)
+class Report:
+    """What a site has measured on its own data. The signature proves who states this, and not that it is true.
+
+    Attributes:
+        model: The digest of the measured model, or None if the study only describes the data.
+        software: The site's release of FLoBC.
+        is_external: Whether the site had no part in the model, and so measured all of its rows.
+        may_have_trained: Whether some of the measured rows may have trained or chosen the model.
+        has_changed_data: Whether the data set was changed during the training.
+        recomputed: How many of the chain's models the site has computed again from their updates.
+        figures: ``SiteFigures`` as ``format_figures`` writes them, or an empty text if there is a ``gap``.
+    """
+
+    study: Digest
+    model: Digest | None
+    software: str
+    is_external: bool
+    may_have_trained: bool
+    has_changed_data: bool
+    recomputed: U32
+    gap: Gap
+    figures: str
+
+
+@dataclass(frozen=True)
+class Heartbeat:
+    """A site runs the release ``software`` with the version ``protocol``, and has ``heard`` these nonces (STUDY-24).
+
+    Heartbeats have a topic of their own. ``time_s`` only orders those of one site.
+    """
+
+    nonce: Digest
+    time_s: U64
+    software: str
+    heard: tuple[Digest, ...]
+    protocol: U16 = PROTOCOL_VERSION
+
+
+RecordBody = Proposal | Consent | Start | Status | Stop | Report | Change | Heartbeat
+Body = TypeVar("Body", bound=RecordBody)
+
+
+def format_figures(data: object) -> str:
+    """Return JSON data in the one layout that is signed, so that a file can show it in a more readable one."""
+    return json.dumps(data, separators=(",", ":"), ensure_ascii=False)
+
+
+def sign_record(identity: Identity, federation: bytes, body: RecordBody) -> BoardRecord:
+    """Return the signed record. Equal arguments give equal bytes. **Raises** DataError if it is too large."""
+    record = BoardRecord(federation, identity.public_key, type(body).__name__, encode(body))
+    size = len(encode(record))
+    require(
+        size <= MAX_RECORD_BYTES, f"the {record.kind.lower()} has {size} bytes, but the limit is {MAX_RECORD_BYTES}"
+    )
+    return replace(record, signature=identity.sign(tagged("BoardRecord", record.digest)))
+
+
+def verify_record(record: BoardRecord, federation: bytes) -> bool:
+    """Return whether the record's site has signed it for this federation."""
+    signed = tagged("BoardRecord", record.digest)
+    return record.federation == federation and verify_signature(record.site, signed, record.signature)
+
+
+@dataclass(frozen=True)
+class OtherVersion:
+    """What can be read of a proposal of a protocol version whose layouts this release lacks.
+
+    Attributes:
+        name: The study's name.
+        version: Its protocol version.
+        proposer: The key of the site that proposed it.
+        consented: The keys of the sites with a Consent to it.
+        is_stopped: Whether its proposer has stopped it.
+    """
+
+    name: str
+    version: int
+    proposer: bytes = b""
+    consented: tuple[bytes, ...] = ()
+    is_stopped: bool = False
+
+    def __str__(self) -> str:
+        return f"it has {describe_protocol(self.version)}"
+
+
+def find_protocol(proposal: bytes) -> int | None:
+    """Return the protocol version of an encoded proposal of any release, or None if it is malformed (STUDY-16)."""
+    try:
+        end = find_end(_ProposalHead, proposal, 0)
+    except RemoteProtocolError:
+        return None
+    data = proposal[end : end + 2]
+    version = int.from_bytes(data, "big")
+    return version if is_current(version) or has_other_version(data) else None
+
+
+def find_other_version(record: BoardRecord) -> OtherVersion | None:
+    """Return None unless the record is a proposal that this release cannot read (STUDY-16)."""
+    version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
+    if version is None or is_readable(version):
+        return None
+    head = decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)])
+    return OtherVersion(head.name, version, record.site)
+
+
+def decode_body(cls: type[Body], record: BoardRecord) -> Body:
+    """Return a record's body. **Raises** VersionError if it cannot be read, and DataError if it is no ``cls``."""
+    require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
+    try:
+        return decode(get_layout(cls, record), record.body)
+    except RemoteProtocolError as error:
+        raise DataError(f"the {cls.__name__.lower()} is malformed ({error})") from error
+
+
+def get_layout(cls: type[Body], record: BoardRecord) -> type[Body]:
+    """Return the class that reads a record of the kind ``cls``. Only that of a proposal depends on the release.
+
+    **Raises** VersionError.
+    """
+    version = find_protocol(record.body) if cls is Proposal else None
+    if version is None:
+        return cls
+    if not is_readable(version):
+        require_current(version, "The study")
+    return get_class(cls, version)

@@ -1,1 +1,0 @@
-"""Find, hash and import the tasks, attacks and rules that users write."""

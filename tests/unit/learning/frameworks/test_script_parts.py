@@ -1,0 +1,64 @@
+"""What FLoBC checks and counts inside a script's process."""
+
+import math
+from importlib import import_module
+from unittest.mock import Mock
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+from flobc import UsageError
+from flobc.learning.frameworks.script.batches import count_examples, count_validation
+from flobc.learning.frameworks.script.ranks import Ranks
+from flobc.learning.frameworks.script.weights import Weights
+
+
+@pytest.mark.parametrize("first", [0, False, math.inf, math.nan])
+def test_a_buffer_that_is_not_exchanged_must_keep_its_value(first, tmp_path):
+    model = nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2))
+    model.register_buffer("mark", torch.tensor(first))
+    weights = Weights(model, Ranks())
+    weights.store(tmp_path / "vector", is_trained=False)
+    model(torch.randn(4, 2))
+    weights.store(tmp_path / "vector", is_trained=True)
+
+    model.mark = torch.ones_like(model.mark)
+    with pytest.raises(UsageError, match="changes the buffer mark"):
+        weights.store(tmp_path / "vector", is_trained=True)
+
+
+@pytest.mark.slow
+def test_a_loader_of_ready_batches_is_not_counted_by_its_length():
+    loader = torch.utils.data.DataLoader([torch.zeros(8, 2)] * 3, batch_size=None)
+    with pytest.raises(UsageError, match="training=NUMBER"):
+        count_examples(loader, "training")
+    assert count_validation(loader, seen=24) == 24
+    assert count_validation(torch.utils.data.DataLoader(range(30), batch_size=8, drop_last=True), seen=24) == 30
+
+
+def test_keras_counts_examples_and_neither_inputs_nor_batches(monkeypatch):
+    monkeypatch.setenv("KERAS_BACKEND", "torch")
+    keras = pytest.importorskip("keras")
+    join = import_module("flobc.learning.frameworks.script.keras_loop").join
+    rows = np.ones((10, 1), np.float32)
+
+    class Batches(keras.utils.PyDataset):
+        def __len__(self):
+            return 3
+
+        def __getitem__(self, index):
+            return ((rows[4 * index : 4 * index + 4],) * 2,) * 2
+
+    inputs = [keras.Input([1]), keras.Input([1])]
+    model = keras.Model(inputs, [keras.layers.Dense(1)(each) for each in inputs])
+    model.compile("sgd", ["mse", "mse"])
+    for validation in (([rows, rows], [rows, rows]), Batches()):
+        callback = join(exchange := Mock(), model, training=[rows[:7], rows[:7]], validation=validation)
+        callback.set_model(model)
+        callback.on_train_begin()
+        [loop] = exchange.begin.call_args.args
+        assert (loop.examples, loop.evaluate()[1:]) == (7, (10, 10))
+    with pytest.raises(UsageError, match="training=NUMBER"):
+        join(exchange, model, training=Batches(), validation=Batches())
