@@ -24,12 +24,12 @@ ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
 LOCKS := $(patsubst %,requirements/%.txt,uv user lock torch)
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down kind-down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
-	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-slow, test-flower, soak, bench and bench-wide-area"
+	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-slow, test-flower, soak and bench"
 
 SETUP = command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }; $(PYTHON) tools/setup.py
 
@@ -137,11 +137,8 @@ check: $(READY) ## style, types, import rule, spelling, sizes, generated code
 	@$(BIN)/python -m tools.docs --check
 	@$(BIN)/python -m tools.site
 
-bench: $(READY) ## our figures beside a peer's, measured in one run
-	@$(BIN)/python -m bench.run $(ARGS)
-
-bench-wide-area: $(READY) ## rounds between organisations, over slow links; needs root
-	@$(BIN)/python -m bench.wide_area $(ARGS)
+bench: $(READY) ## list the benchmarks, or run one: make bench ARGS="speed --quick"
+	@$(BIN)/python -m bench $(ARGS)
 
 proto: $(READY) ## generate the gRPC code from proto/
 	@$(BIN)/python -m tools.generate_proto

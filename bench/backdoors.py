@@ -1,14 +1,11 @@
-"""What the aggregation rules do against a backdoor, and what they cost honest sites (docs/train/backdoors.md).
-
-    python -m bench.backdoors attacked|honest [SEED ...]
+"""Measure what the aggregation rules do against a backdoor, and what they cost honest sites.
 
 It needs Fashion-MNIST, and prints one line for each run. A run takes about 15 seconds.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
+import argparse
 from dataclasses import dataclass
 
 import numpy as np
@@ -68,12 +65,15 @@ def measure_honest(seed: int) -> None:
             print(seed, rule, task.name, partition, describe(result), flush=True)
 
 
-def main(arguments: Sequence[str]) -> None:
-    """Run the part and the seeds that the command line names."""
-    measure = {"attacked": measure_attacked, "honest": measure_honest}[arguments[0]]
-    for seed in [int(text) for text in arguments[1:]] or SEEDS:
-        measure(seed)
+def main() -> None:
+    parts = {"attacked": measure_attacked, "honest": measure_honest}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("part", choices=parts)
+    parser.add_argument("seeds", type=int, nargs="*", default=SEEDS)
+    options = parser.parse_args()
+    for seed in options.seeds:
+        parts[options.part](seed)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main()

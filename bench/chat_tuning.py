@@ -1,7 +1,7 @@
 """Tune a chat model with FLoBC and with a plain federated loop of peft, in turn, and compare their costs.
 
-    python -m bench.chat_tuning               # CPU time by stage, and peak memory; about 2 minutes a pass
-    python -m bench.chat_tuning --validators  # a validator's cost in long rounds, and the rank of a wrong trainer
+    python -m bench chat_tuning               # CPU time by stage, and peak memory; about 2 minutes a pass
+    python -m bench chat_tuning --validators  # a validator's cost in long rounds, and the rank of a wrong trainer
 
 Two sites, each with a trainer and a validator, tune LoRA of rank 8 on a base in float32, for two rounds of 4 steps of 2
 chats. FLoBC runs its two commands, each in a new process. Times and memory include all child processes.

@@ -1,9 +1,6 @@
-"""How often do the 95 % intervals of the results page cover the truth? Prints percentages as Markdown.
+"""Simulate how often the 95 % intervals of the results page cover the truth."""
 
-Usage: python -m bench.interval_coverage [STUDIES [SEED]]
-"""
-
-import sys
+import argparse
 from collections import defaultdict
 
 import numpy as np
@@ -83,8 +80,13 @@ def cover_by_random_effects(sites, tau, generator):
     return covers(fit_random_effects(estimates, LOGIT).mean, special.expit(1.2))
 
 
-def main(studies=1000, seed=1):
-    generator = np.random.default_rng(seed)
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--studies", type=int, default=1000)
+    parser.add_argument("--seed", type=int, default=1)
+    options = parser.parse_args()
+    studies = options.studies
+    generator = np.random.default_rng(options.seed)
 
     def repeat(cover, *settings):
         return f"{100 * np.mean([cover(*settings, generator) for _ in range(studies)]):.1f}"
@@ -95,7 +97,7 @@ def main(studies=1000, seed=1):
     own = ([str(each), *(repeat(cover_by_bootstrap, size, each) for size, _ in SITES)] for each in (20, 100))
     means = ([str(tau), *(repeat(cover_by_random_effects, count, tau) for count in counts)] for tau in (0, 0.2, 0.4))
     for titles, rows in (
-        (["figure", "rows per patient", *single, *pooled], list_metrics(studies, generator)),
+        (["metric", "rows per patient", *single, *pooled], list_metrics(studies, generator)),
         (["own metric: resamples", *single], own),
         (["random-effects mean: tau", *pooled], means),
     ):
@@ -103,4 +105,4 @@ def main(studies=1000, seed=1):
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main()

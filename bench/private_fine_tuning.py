@@ -22,9 +22,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.machine import format_machine, get_machine
-from bench.peer import ensure_environment
-from bench.virtual_trainers import PACKAGES
+from bench.peers.environment import ensure_environment
+from bench.support.machine import format_machine, get_machine
+from bench.support.virtual_trainers import PACKAGES
 from examples.tutorial_data import SECTIONS, read_sections, write_table
 from flobc.learning.data.task_uri import TEXT_MODEL, TaskUri
 
@@ -107,7 +107,7 @@ def main() -> None:
         if "chain" in parts:
             show(f"{TRAINERS} trainers", run_chain(task, TRAINERS, options.passes, options.options.split()))
         if "opacus" in parts:
-            program = [ensure_environment(), "-m", "bench.opacus_fine_tuning", task, "--epsilon", EPSILON]
+            program = [ensure_environment(), "-m", "bench.peers.opacus_fine_tuning", task, "--epsilon", EPSILON]
             figures = measure([*program, f"--epochs={options.passes}", f"--rate={options.opacus_rate}"])
             show(f"Opacus, {figures['train']} training and {figures['test']} test examples", figures)
         for size in SHARDS if "memory" in parts else ():

@@ -18,9 +18,9 @@ import torch
 from sklearn import datasets
 from sklearn.metrics import balanced_accuracy_score, r2_score, roc_auc_score
 
-from bench.machine import format_machine, get_machine
-from bench.peer import ensure_environment
+from bench.peers.environment import ensure_environment
 from bench.private_fine_tuning import measure
+from bench.support.machine import format_machine, get_machine
 from examples.tutorial_data import write_table
 from flobc import run
 from flobc.learning.data.loader import DataOptions, load_own
@@ -82,7 +82,7 @@ def train_with_opacus(task: str, seeds: Sequence[int], epsilon: float, folder: P
     files = [folder / f"seed-{seed}.npz" for seed in seeds]
     for file, each in zip(files, splits, strict=True):
         np.savez(file, features=each.train.features, labels=each.train.labels, test=each.test.features)
-    outputs = measure([ensure_environment(), "-m", "bench.opacus_tables", str(epsilon), *files])["outputs"]
+    outputs = measure([ensure_environment(), "-m", "bench.peers.opacus_tables", str(epsilon), *files])["outputs"]
     return [score(np.array(own), each.test.labels) for own, each in zip(outputs, splits, strict=True)]
 
 

@@ -12,8 +12,8 @@ import statistics
 import subprocess
 from functools import partial
 
-from bench import bench_round
-from bench.peer import BENCH_FOLDER, ensure_environment
+from bench.peers.environment import ROOT, ensure_environment
+from bench.speed import rounds
 from flobc import api
 from flobc.chain.machine_info import describe_machine
 from flobc.host.process_memory import keep_freed_memory
@@ -25,22 +25,22 @@ FLOWER_WARM_UP = 2
 
 def time_flobc(options: argparse.Namespace, **changes: bool) -> float:
     """Return the median seconds of a round."""
-    return statistics.median(bench_round.measure(options, **changes)[0])
+    return statistics.median(rounds.measure(options, **changes)[0])
 
 
 def time_flower(options: argparse.Namespace, shares: int) -> float:
     """Return the median seconds of a round in which each client shares masks with ``shares`` - 1 others."""
     sizes = {"clients": options.trainers, "parameters": options.parameters, "shares": shares}
     sizes |= {"rounds": FLOWER_ROUNDS, "warm-up": FLOWER_WARM_UP}
-    command = [str(ensure_environment()), "-m", "bench.flower_secure_aggregation"]
+    command = [str(ensure_environment()), "-m", "bench.peers.flower_secure_aggregation"]
     command += [f"--{name}={value}" for name, value in sizes.items()]
-    output = subprocess.run(command, cwd=BENCH_FOLDER.parent, stdout=subprocess.PIPE, text=True, check=True).stdout
+    output = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
     return json.loads(output.splitlines()[-1])["round_s"]
 
 
 def count_bits(options: argparse.Namespace) -> float:
     """Return how many bits for each weight a real masked update has, with its header."""
-    result = api.run(bench_round.build_settings(options, "default"), secure_aggregation=True, rounds=2)
+    result = api.run(rounds.build_settings(options, "default"), secure_aggregation=True, rounds=2)
     header = result.state.head.body.headers[0]
     return 8 * (header.size_bytes + len(encode(header))) / result.state.genesis.model.size
 
@@ -49,9 +49,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--passes", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=20)
-    parser.add_argument("--warm-up", type=int, default=bench_round.WARM_UP, help="rounds that do not count")
-    parser.add_argument("--parameters", type=int, default=bench_round.PARAMETERS)
-    parser.add_argument("--trainers", type=int, default=bench_round.TRAINERS)
+    parser.add_argument("--warm-up", type=int, default=rounds.WARM_UP, help="rounds that do not count")
+    parser.add_argument("--parameters", type=int, default=rounds.PARAMETERS)
+    parser.add_argument("--trainers", type=int, default=rounds.TRAINERS)
     options = parser.parse_args()
     keep_freed_memory()  # as the command line does
     sides = {

@@ -17,8 +17,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
-from bench.machine import format_machine, get_machine
-from bench.peer import ENVIRONMENT, PeerError, ensure_environment
+from bench.peers.environment import ENVIRONMENT, PeerError, ensure_environment
+from bench.support.machine import format_machine, get_machine
 
 FOLDER = Path(__file__).resolve().parent
 NAMES = ("fedprox", "fedavgm", "fedbn")

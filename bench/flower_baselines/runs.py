@@ -17,8 +17,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import flower_quiet, processes  # noqa: F401 - flower_quiet sets environment variables
 from bench.flower_baselines import data
+from bench.peers import flower_quiet  # noqa: F401 - flower_quiet sets environment variables
+from bench.support import processes
 
 FOLDER = Path(__file__).resolve().parent
 WRAPPER = FOLDER / "fedavgm_app"

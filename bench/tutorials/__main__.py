@@ -14,7 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench.machine import format_machine, get_machine
+from bench.support.machine import format_machine, get_machine
 from bench.tutorials.pages import Outcome, execute, find_outcome, follow, list_commands, read_metric
 
 METRICS = {"hospitals": "roc_auc", "texts": "accuracy", "images": "accuracy", "segmentation": "dice"}

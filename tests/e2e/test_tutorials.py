@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
 def shorten(name, rounds, steps):
-    """Return a tutorial's commands with a shorter training. `python -m bench.tutorials` runs the whole one."""
+    """Return a tutorial's commands with a shorter training. `python -m bench tutorials` runs the whole one."""
     return [
         re.sub(r"--rounds \d+ --steps \d+", f"--rounds {rounds} --steps {steps}", each) for each in list_commands(name)
     ]

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from pathlib import Path
 
-from bench.processes import iterate_all, select_family
+from bench.support.processes import iterate_all, select_family
 
 
 @dataclass

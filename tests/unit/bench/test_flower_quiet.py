@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-import bench.arrays
+import bench.peers
 
-PROGRAMS = sorted(Path(bench.arrays.__file__).parent.glob("flower_*.py"))
-SETTERS = ("bench.flower_quiet", "bench.flower_rounds")
+PROGRAMS = sorted(Path(bench.peers.__file__).parent.glob("flower_*.py"))
+SETTERS = ("bench.peers.flower_quiet", "bench.peers.flower_rounds")
 """Modules after whose import the variables are set."""
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench import processes
+from bench.support import processes
 from tests.support.waiting import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

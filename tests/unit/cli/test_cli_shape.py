@@ -75,7 +75,7 @@ def test_an_option_takes_the_same_kind_of_value_in_every_command() -> None:
 def list_documented() -> list[str]:
     """Every command line in a manual, a template or a script that is not about the past."""
     names = subprocess.run(["git", "ls-files", "*.md"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    pages = [ROOT / name for name in names.split() if not name.startswith(("CHANGELOG", "bench/NOTES"))]
+    pages = [ROOT / name for name in names.split() if not name.startswith("CHANGELOG")]
     text = "\n".join(page.read_text() for page in pages if page.exists()).replace("\\\n", " ")
     spans = re.findall(r"`(flobc [^`]+)`|^ *(?:\$ )?(?:\.venv/bin/)?(flobc .+)$", text, re.MULTILINE)
     examples = [f"flobc {item.example}" for item in COMMANDS.values() if isinstance(item, Command) and item.example]

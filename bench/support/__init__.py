@@ -1,0 +1,1 @@
+"""Inputs and measuring tools that several benchmarks share."""

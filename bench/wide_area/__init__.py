@@ -1,1 +1,0 @@
-"""The benchmark of rounds between organisations: ``python -m bench.wide_area``."""
