@@ -13,7 +13,7 @@ a minority's data, which only one validator may have. The chain believes that on
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 
-**Source**: spec/JOINT.md; ADR 44 has the measurements behind the numbers.
+**Source**: spec/JOINT.md; ADRs 44 and 60 have the measurements behind the numbers.
 """
 
 from __future__ import annotations
