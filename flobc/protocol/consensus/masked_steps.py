@@ -21,7 +21,7 @@ from flobc.protocol.joint_scoring import RecentLosses, compute_limit, count_doub
 from flobc.protocol.parameter_fields import PPM
 
 CEILING_DIVISOR = 8
-"""A validator gives up at most one of so many parts of its progress. Learning two new digits took a 15th (ADR 71)."""
+"""A validator gives up at most its progress divided by this number. Learning two new digits took a 15th (ADR 71)."""
 
 
 def is_masked_step_refused(state: ChainState, done: ScoringPass, recent: RecentLosses, *, is_regression: bool) -> bool:
@@ -38,22 +38,29 @@ def _exceeds_total_limit(state: ChainState, done: ScoringPass, recent: RecentLos
         read_loss(own.model) - compute_limit(state.params.scoring, recent[key], has_statistics=has_statistics)
         for key, own in done.measurements.items()
     )
-    believed = excesses[-1 - count_doubted(len(state.validators))]
+    # The d largest excesses may be lies, so they count only as much as the next one.
+    doubted = count_doubted(len(state.validators))
+    believed = excesses[-(doubted + 1)]
     return sum(min(excess, believed) for excess in excesses) > 0
 
 
 def _lowers_total_loss(state: ChainState, done: ScoringPass) -> bool:
     """Return whether a model's total loss is at most the parent's, at a price that all but d validators accept."""
     share = 0 if done.backstop is Backstop.SHORT_STEP else state.params.scoring.lone_validator_ppm
-    change = objections = 0
+    total_change = 0
+    objections = 0
     for key, own in done.measurements.items():
-        parent, model = read_loss(own.parent), read_loss(own.model)
-        lowest = min(parent, read_loss(state.core.lowest_losses.get(key, own.parent)))
-        ceiling = lowest + (read_loss(own.constant) - lowest) * share // (CEILING_DIVISOR * PPM)
-        change += model - parent
-        objections += model > max(parent, ceiling)
+        parent_loss = read_loss(own.parent)
+        model_loss = read_loss(own.model)
+        lowest_loss = min(parent_loss, read_loss(state.core.lowest_losses.get(key, own.parent)))
+        progress = read_loss(own.constant) - lowest_loss
+        ceiling = lowest_loss + progress * share // (CEILING_DIVISOR * PPM)
+        total_change += model_loss - parent_loss
+        if model_loss > parent_loss and model_loss > ceiling:
+            objections += 1
+    approvals = len(done.measurements) - objections
     doubted = count_doubted(len(state.validators))
-    return change <= 0 and objections <= doubted < len(done.measurements) - objections
+    return total_change <= 0 and objections <= doubted and approvals > doubted
 
 
 def end_masked_round(core: CoreState, last: ScoringPass) -> CoreState:
@@ -61,6 +68,7 @@ def end_masked_round(core: CoreState, last: ScoringPass) -> CoreState:
     lowest = dict(core.lowest_losses)
     for key, own in last.measurements.items():
         lowest[key] = min(lowest.get(key, own.parent), own.parent, key=read_loss)
-    # Only a step of full length may cost some validators anything. So a refusal must not keep the next ones short.
+    # A short step gets no ceiling, so it could never learn one site's own classes. After a round without a step, the
+    # next one therefore starts again with the plain step (backoff 1).
     backoff = 1 if last.backstop is Backstop.NO_STEP else core.backoff
     return replace(core, lowest_losses=dict(sorted(lowest.items())), backoff=backoff)
