@@ -152,7 +152,7 @@ site: $(READY) ## the documentation as a web site, in build/site
 charts: $(READY) ## what is made from charts/: its descriptions and k8s/rendered
 	@$(BIN)/python -m tools.charts
 
-dashboards: $(READY) ## Grafana's boards, made by tools/dashboards
+dashboards: $(READY) ## Grafana's dashboards, made by tools/dashboards
 	@$(BIN)/python -m tools.dashboards
 
 # With Docker's containerd store, kind load can fail on an image that has attestations.

@@ -58,7 +58,7 @@ def measure_attacked(seed: int) -> None:
 
 
 def measure_honest(seed: int) -> None:
-    """Print the results without attackers, on sites that differ."""
+    """Print the results without attackers, on non-IID sites."""
     for task, partition in ((small, "dirichlet:0.1"), (small, "label:2"), (rotated, "groups")):
         for rule in ("weighted_mean", "excess_filter"):
             result = run(task=task, partition=partition, aggregator=rule, rounds=20, seed=seed, **OPTIONS)

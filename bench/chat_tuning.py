@@ -1,4 +1,4 @@
-"""Tune a chat model with FLoBC and with a plain federated loop of peft, in turn, and compare their costs.
+"""Tune a chat model with FLoBC and with a plain federated loop with peft, in turn, and compare their costs.
 
     python -m bench chat_tuning               # CPU time by stage, and peak memory; about 2 minutes a pass
     python -m bench chat_tuning --validators  # a validator's cost in long rounds, and the rank of a wrong trainer
@@ -48,7 +48,7 @@ _timing = threading.local()
 
 
 def write_chats(folder: Path, sites: tuple[str, ...], counts: dict[str, int], seed: int) -> None:
-    """Write so many chats of each part for each site. The wrong site trains on the answers to other questions."""
+    """Write this many chats of each part for each site. The wrong site trains on the answers to other questions."""
     generator = random.Random(seed)
     faults = list(ANSWERS)
     folder.mkdir()
@@ -129,7 +129,7 @@ def timed(function: Any, stage: str, stages: dict[str, float]) -> Any:
 
 
 def run_flobc(arguments: list[str], stages: dict[str, float]) -> None:
-    """Run a command of FLoBC, and time the calls of its task."""
+    """Run a FLoBC command, and time the calls of its task."""
     from flobc.cli.main import main as flobc
     from flobc.host.process_memory import collecting_rarely
 

@@ -24,7 +24,7 @@ def list_intervals(measured):
 
 
 def find_truths(kind, generator, thousands):
-    """Return each site's true figures, from so many thousand patients. The C-index needs them in small parts."""
+    """Return each site's true metrics, from this many thousand patients. The C-index needs them in small parts."""
     size = 4 if kind == "survival" else 100
     return [
         list_intervals([draw_performance(kind, 1000 * size, strength, generator) for _ in range(thousands // size)])
@@ -33,7 +33,7 @@ def find_truths(kind, generator, thousands):
 
 
 def measure_coverage(kind, truths, studies, generator, rows=1):
-    """Return the share of intervals that cover the truth, by figure and by the sites that it pools."""
+    """Return the share of intervals that cover the truth, by metric and by the sites that it pools."""
     hits = defaultdict(list)
     choices = [(site,) for site in range(len(SITES))] + [tuple(range(count)) for count in range(2, len(SITES) + 1)]
     for _ in range(studies):

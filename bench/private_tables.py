@@ -1,7 +1,7 @@
 """Train on tables with differential privacy: on a chain with its defaults, and with Opacus on the pooled data.
 
 Four tables come with scikit-learn. ``customers`` is generated: it has only categories, and a quarter of its rows have
-the rarer class. A sixth of each table's rows is used only for the schema. The figures are means over the seeds, with
+the rarer class. A sixth of each table's rows is used only for the schema. The numbers are means over the seeds, with
 the lowest and the highest value.
 """
 

@@ -56,7 +56,7 @@ def read_accepted(root: Path) -> dict[int, int]:
 
 
 def wait_for_blocks(root: Path, count: int) -> int:
-    """Wait for so many new blocks, and return the height. **Raises** SystemExit if the chain stalls."""
+    """Wait for this many new blocks, and return the height. **Raises** SystemExit if the chain stalls."""
     first = height = max(read_accepted(root), default=0)
     heard_s = time.monotonic()
     while height < first + count:

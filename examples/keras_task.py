@@ -1,4 +1,4 @@
-"""A model of Keras 3. Try it with: KERAS_BACKEND=torch flobc run keras_task.py."""
+"""A Keras 3 model. Try it with: KERAS_BACKEND=torch flobc run keras_task.py."""
 
 import keras
 from keras import layers

@@ -154,7 +154,7 @@ def write_scans() -> str:
 
 
 def unpack(package: str, folder: str) -> None:
-    """Download a package of Debian, and put its files into an empty folder. **Raises** DataError."""
+    """Download a Debian package, and put its files into an empty folder. **Raises** DataError."""
     call("apt-get", "download", package, folder=folder)
     call("dpkg-deb", "--extract", str(next(Path(folder).glob("*.deb"))), folder)
 

@@ -127,7 +127,7 @@ def simulate(
         >>> rules = {"sync": "bap", "majority_ratio": "75%"}
         >>> speeds = {"training": "2s", "stragglers": [{"share": "25%", "factor": 20}]}
         >>> result = simulate({"run": {"task": "digits:softmax", "trainers": 8, **rules}, "speeds": speeds}, rounds=3)
-        >>> [row["accepted"] for row in result.history]  # nobody waits for the two stragglers
+        >>> [row["accepted"] for row in result.history]  # no round waits for the two stragglers
         [6, 6, 6]
     """
     _require_type("task", task, (str, Task), _TASK)

@@ -1,4 +1,4 @@
-"""All errors of FLoBC. The class of an error tells the caller how to react.
+"""All FLoBC errors. The class of an error tells the caller how to react.
 
 ::
 
@@ -128,7 +128,7 @@ class DataError(UsageError):
 
 
 class VersionError(DataError):
-    """Data is of another release of FLoBC, which the message names. It was not checked, so it may well be intact."""
+    """Data comes from another FLoBC release, which the message names. It was not checked, so it may well be intact."""
 
     exit_code = 2
 

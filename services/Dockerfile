@@ -139,7 +139,7 @@ ARG PIP_INDEX_URL
 COPY requirements/site.txt /build/
 RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/site.txt
 
-# A site and its studies, each of which runs all four programs in one pod. It shares the layer of torch with learners.
+# A site and its studies, each of which runs all four programs in one pod. It shares the torch layer with learners.
 FROM runtime AS site
 COPY --from=torch /opt/torch /opt/torch
 COPY --from=site-packages /opt/venv /opt/venv

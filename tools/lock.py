@@ -4,7 +4,7 @@ There is one resolution, with hashes, for every supported platform and Python. I
 `tools/setup.py` installs them one after another. Users and the services' images get their own subsets:
 
     uv.txt      the installer, fetched by pip
-    torch.txt   the ordinary wheels of torch and torchvision, and the GPU libraries that only they need
+    torch.txt   the ordinary torch and torchvision wheels, and the GPU libraries that only they need
     lock.txt    everything else, including torch's pure-Python dependencies
     user.txt, learner.txt, ledger.txt, explorer.txt, site.txt: FLoBC with the extras in `PARTS`, without torch itself
 

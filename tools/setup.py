@@ -139,7 +139,7 @@ class Installer:
 
     def install_torch(self) -> None:
         """Install torch's CPU wheel if one is available, otherwise the ordinary wheel with its GPU libraries."""
-        # torchvision works only with the kind of torch for which it was built
+        # torchvision works only with the torch variant for which it was built
         versions = dict(re.findall(r"(?m)^(torch|torchvision)==(\S+)", (ROOT / TORCH_LOCK).read_text()))
         version = versions["torch"]
         wheels = [f"{name}=={number}+cpu" for name, number in versions.items()]

@@ -303,7 +303,7 @@ LARGE = """
 A chain trains at most **{limit:,} weights**, which are {limit_gib} GiB in float32. A larger model is refused before its
 chain is made. Frozen weights do not count, so use an adapter such as LoRA.
 
-These figures are **estimates** from the formulas above, for four sites. We have run no model of these sizes,
+These numbers are **estimates** from the formulas above, for four sites. We have run no model of these sizes,
 and no GPU. Activations come on top.
 
 | model | trained weights | trainer's memory | validator's memory | ledger's memory | GPU of a trainer or validator |
@@ -356,7 +356,7 @@ PROOF = """
 ## Ten thousand blocks
 
 `make soak` runs a small system for 10,000 blocks with `--keep-blocks 1000`, and measures every store and process. After
-about 3,000 blocks, nothing grew any more except the memory of Kafka, which Java fills up to its limit. At the end, the
+about 3,000 blocks, nothing grew any more except Kafka's memory, which Java fills up to its limit. At the end, the
 archive and the remaining blocks were verified as one chain.
 
 ![Disks and memory during 10,000 blocks](../pictures/growth.png)

@@ -25,7 +25,7 @@ jobs:
       - if: failure()
         run: find build -name '*.log' -exec tail -v -n 200 {} +
 
-  cluster: # the tests start a node of Kubernetes as root (docs/development/test-cluster.md)
+  cluster: # the tests start a Kubernetes node as root (docs/development/test-cluster.md)
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5

@@ -4,8 +4,8 @@ This program runs in Flower's environment (``.bench/venv``). All ten clients tak
 parameters. There is almost no training and no evaluation, so the result is the cost of the round itself.
 
 The server polls for replies every 0.1 s, so the duration of its rounds is a multiple of 0.1 s. Therefore the output has
-two figures. ``round_s`` is measured with this interval. ``round_fast_poll_s`` is measured with an interval of 5 ms,
-which users of Flower cannot set. Each is the median of the rounds after the warm-up. The keys with ``_min`` and
+two numbers. ``round_s`` is measured with this interval. ``round_fast_poll_s`` is measured with an interval of 5 ms,
+which Flower users cannot set. Each is the median of the rounds after the warm-up. The keys with ``_min`` and
 ``_mean`` contain the minimum and the mean.
 """
 

@@ -28,7 +28,7 @@ from flobc.preparation.data_shards import find_source
 DELTA = 1e-5
 BATCH = 128
 AT_ONCE = 32
-"""Opacus computes the gradients of so many examples at a time."""
+"""Opacus computes the gradients of this many examples at a time."""
 
 
 def build_dataset(examples: Examples) -> TensorDataset:

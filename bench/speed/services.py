@@ -120,7 +120,7 @@ def measure(root: Path, rounds: int) -> Rounds:
 
 
 def summarise(coding: str, rounds: Rounds, stages: Stages) -> dict[str, float]:
-    """Return the figures of one coding. Their keys begin with its name."""
+    """Return the measurements of one coding. Their keys begin with its name."""
     seconds = sorted(rounds.seconds)
     figures = {
         "round_s": statistics.median(seconds),

@@ -54,7 +54,7 @@ def main() -> None:
     print(format_machine(get_machine()))
     os.environ["OMP_NUM_THREADS"] = "1"
     os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
-    print("\n| tutorial | figure | FLoBC | plain loop | difference or ratio |\n|---|---|---|---|---|", flush=True)
+    print("\n| tutorial | metric | FLoBC | plain loop | difference or ratio |\n|---|---|---|---|---|", flush=True)
     with tempfile.TemporaryDirectory() as temporary:
         execute("python -m flobc.ops.compile_kernels", Path(temporary))
         for name in options.only or METRICS:

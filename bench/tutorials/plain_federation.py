@@ -1,4 +1,4 @@
-"""Federated averaging as a plain loop with a DataLoader. It uses no code of FLoBC, and validates no update."""
+"""Federated averaging as a plain loop with a DataLoader. It uses no FLoBC code, and validates no update."""
 
 import torch
 from torch.utils.data import DataLoader, RandomSampler, Subset

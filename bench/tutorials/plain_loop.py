@@ -1,4 +1,4 @@
-"""What the plain loops share. They use no code of FLoBC."""
+"""What the plain loops share. They use no FLoBC code."""
 
 import json
 from pathlib import Path
@@ -10,7 +10,7 @@ WORK = json.loads(Path("work.json").read_text())
 
 
 def fine_tune(model, dataset, collate, learning_rate):
-    """Train a model of transformers with a linear schedule, test it once, and save it."""
+    """Train a transformers model with a linear schedule, test it once, and save it."""
     train = Subset(dataset, WORK["train"])
     loader = DataLoader(train, 16, sampler=RandomSampler(train, num_samples=WORK["examples"]), collate_fn=collate)
     weights = [weight for weight in model.parameters() if weight.requires_grad]

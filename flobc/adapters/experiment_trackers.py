@@ -1,6 +1,6 @@
 """Send the metrics of a run to TensorBoard, MLflow or Weights & Biases.
 
-The libraries are not dependencies of FLoBC. Each is imported when a run asks for it, and reads its usual environment
+The libraries are not FLoBC dependencies. Each is imported when a run asks for it, and reads its usual environment
 variables, such as ``MLFLOW_TRACKING_URI`` and ``WANDB_MODE``.
 """
 

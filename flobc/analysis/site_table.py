@@ -4,8 +4,8 @@
 over a chain. Blocks name only keys, so a study's proof or a run says which trainer and validator form a site. Commands,
 the explorer, the report and the model card all show this table. It has no effect on the chain.
 
-Votes cannot tell a rare site from one with a mistake, so a finding accuses nobody. A site's loss is its own validator's
-word, so a liar can hide.
+Votes cannot tell a rare site from one with a mistake, so a finding accuses no site. A site's loss is its own
+validator's word, so a liar can hide.
 
 **Source**: ADR 62 has the measurements behind the thresholds.
 """
@@ -33,7 +33,7 @@ from flobc.protocol.trust import get_agreed_sizes
 WINDOW = 10
 """Number of newest blocks from which findings and notices are computed."""
 FEWEST_BLOCKS = 3
-"""A finding counts only if so many blocks have it."""
+"""A finding counts only if this many blocks have it."""
 SMALL_SHARE = 1 / 3
 """A share is small if it is below this part of the share that the trainer's examples would give."""
 _LOST_SHARE = 1 / 2
@@ -82,7 +82,7 @@ class BlockFigures:
 
 
 def read_block_figures(block: Block) -> BlockFigures:
-    """Return the figures of a certified block."""
+    """Return the metrics of a certified block."""
     body = block.body
     total = sum(item.share for item in body.decisions)
     measured = body.passes[-1].measurements if body.passes else {}
@@ -102,7 +102,7 @@ def read_block_figures(block: Block) -> BlockFigures:
 
 @dataclass(frozen=True)
 class SiteRow:
-    """One site. A figure is None if the blocks do not state it.
+    """One site. A number is None if the blocks do not state it.
 
     Attributes:
         site: Its name.
@@ -137,7 +137,7 @@ class SiteRow:
         return "; ".join(marks + ([_REMARKS[self.finding]] if self.finding else []))
 
     def list_figures(self) -> list[str]:
-        """Return the figures as texts."""
+        """Return the numbers as texts."""
         return [
             "-" if self.size is None else f"{self.size} {'agreed' if self.is_size_agreed else 'claimed'}",
             *("-" if share is None else f"{share:.1%}" for share in (self.share, self.size_share)),
@@ -166,7 +166,7 @@ class SiteTable:
 
 
 def describe_cells(table: SiteTable | None, tests: SiteTests | None = None) -> str:
-    """Return the sentences that say what the figures of ``list_cells`` are."""
+    """Return the sentences that say what the numbers of ``list_cells`` are."""
     sentences = []
     if table is not None:
         sentences.append(
@@ -206,12 +206,12 @@ def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple
 
 
 def is_repeated(count: int, blocks: int) -> bool:
-    """Return whether a finding in ``count`` of so many recent blocks is more than chance."""
+    """Return whether a finding in ``count`` of this many recent blocks is more than chance."""
     return count >= FEWEST_BLOCKS and 2 * count >= blocks
 
 
 class SiteTotals:
-    """Sums the figures of a chain's blocks. ``height`` is that of the newest one."""
+    """Sums the numbers of a chain's blocks. ``height`` is that of the newest one."""
 
     def __init__(self) -> None:
         self.height = 0

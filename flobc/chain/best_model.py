@@ -19,7 +19,7 @@ _PAGE = 1000
 def find_best(reader: ChainReader, metric: str = "loss") -> BestModel:
     """Return the best model among the stored blocks and the one that a ledger has kept.
 
-    **Raises** DataError if no model was measured, and VerificationError if the result's figures are not certified.
+    **Raises** DataError if no model was measured, and VerificationError if the result's metrics are not certified.
     """
     monitored = get_monitored(reader.genesis, metric)
     best = read_pruned_best(reader)
@@ -56,7 +56,7 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
 
 
 def describe_best(best: BestModel, metric: str, newest: int) -> str:
-    """Return the height and the figure of the best model, in a chain of height ``newest``."""
+    """Return the height and the metric of the best model, in a chain of height ``newest``."""
     figure = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
     doubt = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
     return f"height {best.height}, validators' {metric} {figure:.4f}{doubt}"

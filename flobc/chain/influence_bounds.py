@@ -1,6 +1,6 @@
 """The most that one trainer, and any third of the trainers, can move the model (AGG-W11).
 
-The figures are upper bounds over all claims of all trainers, so they follow from the configuration alone. They hold for
+The numbers are upper bounds over all claims of all trainers, so they follow from the configuration alone. They hold for
 a round in which all trainers take part with equal trust, and none is on probation. Scores and trust are not counted as
 a defence.
 """
@@ -36,7 +36,7 @@ class Influence(NamedTuple):
 
 
 def count_third(trainers: int) -> int:
-    """Return how many of so many trainers may lie together: a third, rounded down, but at least one (AGG-W11)."""
+    """Return how many of the trainers may lie together: a third, rounded down, but at least one (AGG-W11)."""
     return max(trainers // 3, 1)
 
 
@@ -91,7 +91,7 @@ def _find_most(sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, c
 
 
 def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
-    """Return the influence of one trainer and of a third of them as a clause, or why no figure holds."""
+    """Return the influence of one trainer and of a third of them as a clause, or why no bound holds."""
     if not trainers:
         return "not known without trainers"
     if params.secure_aggregation:
@@ -112,7 +112,7 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
 
 
 def _show(influence: Influence) -> str:
-    """Return the figures rounded up, so that they stay true."""
+    """Return the bounds rounded up, so that they stay true."""
     share = f"{ceil(100 * influence.share)}% of the weight"
     return (
         share

@@ -33,7 +33,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 
 SHORTEST_INTERVAL = 16
-"""A ledger can compute the models of at least so many blocks, unless its store is full."""
+"""A ledger can compute the models of at least this many blocks, unless its store is full."""
 RETRY_S = 0.5
 
 logger = logging.getLogger(__name__)

@@ -179,7 +179,7 @@ class ChainLocation:
         return read_annotations(reader, self.path)
 
     def open_for_command(self, *, with_log: bool = False) -> ChainReader:
-        """Like ``open``, but close the reader when the command ends. An open client of Kafka keeps reconnecting."""
+        """Like ``open``, but close the reader when the command ends. An open Kafka client keeps reconnecting."""
         reader = self.open_with_log() if with_log else self.open()
         click.get_current_context().call_on_close(reader.close)
         return reader

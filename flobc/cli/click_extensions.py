@@ -1,4 +1,4 @@
-"""The parts of click with which all commands are declared.
+"""The click extensions with which all commands are declared.
 
 They differ from click's own in three ways. A mistake becomes one sentence that suggests the nearest valid word. Values
 are read by the same code as in scenario files (:mod:`flobc.config.value_types`). And help is divided into sections.

@@ -35,7 +35,7 @@ EXAMPLES = {
     "numpy-task": _build_task("a task that needs no extra", "numpy_task.py"),
     "torch-task": _build_task("the smallest task with a torch module", "torch_task.py"),
     "lightning-task": _build_task("a LightningModule", "lightning_task.py"),
-    "keras-task": Example("a model of Keras", ("keras_task.py",), "KERAS_BACKEND=torch flobc run keras_task.py"),
+    "keras-task": Example("a Keras model", ("keras_task.py",), "KERAS_BACKEND=torch flobc run keras_task.py"),
     "language-model": _build_task("adapters for a model of the size of GPT-2", "language_model.py"),
     "pretrained-resnet": Example(
         "an experiment that fine-tunes a ResNet-18",

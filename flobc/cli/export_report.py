@@ -51,7 +51,7 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
         yield from (("ignored", str(item)) for item in outcome.ignored)
     yield "page and tables", "not fully checked" if report.unchecked else "follow from these reports"
     yield "written by", show_writer(report.release, report.deliveries[0].outcome.study.genesis.version)
-    yield "not proved", "that a site's figures are true, and which code, data and noise it really used"
+    yield "not proved", "that a site's statistics are true, and which code, data and noise it really used"
 
 
 def list_export_warnings(report: ExportReport) -> Iterator[str]:

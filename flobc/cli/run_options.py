@@ -1,4 +1,4 @@
-"""The options that set the parameters of a run or chain, and those for own data without code.
+"""The options that set the parameters of a run or chain, and those for no-code training.
 
 The former come from the declarations that :mod:`flobc.config.parameters` collects. ``--data`` is short for several
 parameters: the task, the data directory and the partitions.

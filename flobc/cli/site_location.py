@@ -28,7 +28,7 @@ _ANSWER_S = 90.0
 """How long a command waits for its site. This allows for a record that the site has to send three times."""
 _POLL_S = 0.1
 _STARTING_S = 15.0
-"""A site that was just started has so long to write its first overview. Five on two cores need a third of it."""
+"""A site that was just started has this long to write its first overview. Five on two cores need a third of it."""
 _START = "start it with: flobc site run"
 
 

@@ -155,7 +155,7 @@ def _holds(condition: Condition, values: Given) -> bool:
 
 def spell(value: Any) -> str:
     """Return a Python value as users write it on the command line."""
-    if getattr(value, "ndim", None) == 0:  # a number of numpy or torch
+    if getattr(value, "ndim", None) == 0:  # a NumPy or torch number
         value = value.item()
     if isinstance(value, bool):
         return str(value).lower()

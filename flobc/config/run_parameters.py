@@ -206,7 +206,7 @@ def describe_fault_tolerance(validators: int) -> str | None:
 
 
 def describe_site_scores(params: ChainParams, validators: int) -> str | None:
-    """Return a note on what joint scoring cannot do if the validators are so few sites, else None (JOINT-7)."""
+    """Return a note on what joint scoring cannot do if the validators are this few sites, else None (JOINT-7)."""
     if params.scoring.mode != "joint" or not validators or get_fault_tolerance(validators):
         return None
     if validators < 3:

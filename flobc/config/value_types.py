@@ -73,7 +73,7 @@ _YEAR_MS = 366 * 24 * _HOUR_MS
 def duration(min_ms: int = 0, max_ms: int = _YEAR_MS) -> ValueType:
     """Return the kind for durations. Values are whole milliseconds."""
     range_ = f" of at least {_show(min_ms, _MS)}" if min_ms else ""
-    if max_ms < _YEAR_MS and max_ms % _HOUR_MS == 0:  # a limit that somebody chose, unlike the default
+    if max_ms < _YEAR_MS and max_ms % _HOUR_MS == 0:  # a limit that the user chose, unlike the default
         range_ += f"{' and' if min_ms else ' of'} at most {_show(max_ms, _MS)}"
     expected = f"a time{range_} with its unit (ms, s, min or h), such as 200ms or 10s"
     return _quantity("TIME", expected, _MS, min_ms, max_ms)

@@ -65,7 +65,7 @@ One transaction per block would be much slower.
 """
 
 FORGET_EVERY = 256
-"""After so many blocks, the index deletes the blocks that the source has deleted."""
+"""After this many blocks, the index deletes the blocks that the source has deleted."""
 
 logger = logging.getLogger(__name__)
 

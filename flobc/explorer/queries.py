@@ -18,7 +18,7 @@ UNUSED = ("superseded", "duplicate", "left out")
 """Outcomes of updates that were neither accepted nor rejected."""
 MAX_FOUND = 20
 RECENT_UPDATES = 10
-"""A standing follows from so many updates: one bad round does not change it, and a good past does not hide it."""
+"""A standing follows from this many updates: one bad round does not change it, and a good past does not hide it."""
 
 
 @dataclass(frozen=True)

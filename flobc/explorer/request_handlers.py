@@ -33,7 +33,7 @@ from flobc.protocol.trust import WEIGHT_ONE
 
 MAX_QUERY = 200
 MAX_NAME = 20
-"""A name in a chart has at most so many characters."""
+"""A name in a chart has at most this many characters."""
 _HEX = re.compile(r"[0-9a-f]{1,64}")
 _DIGEST = re.compile(r"[0-9a-fA-F]{64}")
 _HEIGHT = re.compile(r"\d{1,18}")

@@ -49,7 +49,7 @@ def describe_member(
 ) -> MemberStanding:
     """Return the standing of a study's site, for readers who know nothing about the chain's rules.
 
-    It has ``missed`` so many of so many rounds. ``departure`` says that it withdrew or failed, and why.
+    It has ``missed`` a number of rounds, out of a total. ``departure`` says that it withdrew or failed, and why.
     """
     count, rounds = missed
     gaps = f" It missed {count} of {show_count(rounds, 'round')}." if count else ""

@@ -128,7 +128,7 @@ KEPT_S = 5.0
 """Size of the cache for blocks with bodies, and how long an entry is valid."""
 SHARE_ROWS = 12
 SHARE_COLUMNS = 50
-"""So many trainers and rounds fit beside the learning curve, and on a phone."""
+"""This many trainers and rounds fit beside the learning curve, and on a phone."""
 LATEST = 8
 MAX_DRAWN = 400
 """A curve of test results has about this many points."""
@@ -392,7 +392,7 @@ class Explorer:
         ]
 
     def _find_headline(self, blocks: Sequence[Row]) -> Headline | None:
-        """Return the figure of the newest measured model. Validators measure a model only in the round after it."""
+        """Return the metric of the newest measured model. Validators measure a model only in the round after it."""
         tests = list_curves(self.reader.read_tests())
         title, stated = self.curves["metric"]
         name = next((name for name, points in tests.items() if points and name != "loss"), stated)

@@ -2,7 +2,7 @@
 
 **Theory of operation.** The chain id fixes the genesis. Its validators certify the reconfigurations, and the validators
 in force certify the model's header. The header fixes the vector, and through its parents all earlier blocks. Vector
-and genesis fix the tensors. Nobody certifies the manifest, so what it says about the chain is computed again.
+and genesis fix the tensors. The manifest is not certified, so what it says about the chain is computed again.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ RecallEntries = Callable[[int, Callable[[], Entries | None]], Entries | None]
 """A cache: it gets the index of a chunk, and a function that decodes its entries if they are not known."""
 
 _CACHED_NUMBERS = 1 << 19
-"""So many numbers of updates are decoded at a time for dot products. They then stay in the processor's cache."""
+"""This many numbers of updates are decoded at a time for dot products. They then stay in the processor's cache."""
 
 
 @dataclass(frozen=True)

@@ -40,7 +40,7 @@ from flobc.protocol.messages import Measurement
 from flobc.protocol.roles.duty_types import Assess
 
 REFERENCE_EXAMPLES = 512
-"""The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
+"""The reference is trained on a new sample of at most this many examples. It limits a pass's cost on a large shard."""
 
 logger = logging.getLogger(__name__)
 
@@ -116,7 +116,7 @@ class References:
             direction += _normalize(train_briefly(engine.task, model, self._shard, plain, seed)[:trained])
         except (TransientError, WorkerDied):
             raise
-        except Exception as error:  # a user's task may raise anything; the losses still count, and the round goes on
+        except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(trained, np.float32)
         return _normalize(direction)
@@ -228,8 +228,8 @@ def _score_updates(
 def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
     """Return how training on a sample of ``shard``, for at most one epoch, changes ``model``. **Shapes**: (D,).
 
-    A gradient would serve worse. If trainers differ, it is dominated by the few directions in which the loss is steep,
-    and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44).
+    A gradient would serve worse. If the data is non-IID, it is dominated by the few directions in which the loss is
+    steep, and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44).
 
     **Source**: FLTrust, Cao, Fang, Liu and Gong, NDSS 2021 (arXiv 2012.13995), trains only the parent.
     """

@@ -127,9 +127,9 @@ CACHE_BYTES = 512 * 1024 * 1024
 OPTIMIZER_STATE_BYTES = 96 * 1024 * 1024
 """The newest moments and residual stay in memory if they are so small. Larger ones are read in each round."""
 ENTRIES_BYTES = 32 * 1024 * 1024
-"""So much of a round's sparse updates stays decoded for other validators and passes: 40 million coordinates."""
+"""This much of a round's sparse updates stays decoded for other validators and passes: 40 million coordinates."""
 KNOWN_FAULTS = 1 << 16
-"""The faults of so many updates are remembered, which is more than a round can have."""
+"""The faults of this many updates are remembered, which is more than a round can have."""
 
 
 def to_micros(evaluation: Evaluation) -> tuple[int, int]:

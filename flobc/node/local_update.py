@@ -112,9 +112,9 @@ class Training:
 class TrainedUpdate:
     """A trained vector with its update. ``update`` is None if it was not requested or its numbers cannot be encoded.
 
-    ``vector`` is None if nobody needs it any more. A large model's vector would otherwise stay in memory for too long.
-    ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with partitions
-    reports, because only the task knows their sizes.
+    ``vector`` is None if no caller needs it any more. A large model's vector would otherwise stay in memory for too
+    long. ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with
+    partitions reports, because only the task knows their sizes.
     """
 
     vector: Vector | None

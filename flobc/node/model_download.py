@@ -25,7 +25,7 @@ from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.genesis import Genesis
 
 SAVE_BLOCKS = 16
-"""The model is stored after so many blocks. Storing each one would cost more than the steps that a crash loses."""
+"""The model is stored after this many blocks. Storing each one would cost more than the steps that a crash loses."""
 FETCHERS = 8
 """How many steps are requested at once, because each request mostly waits for the network."""
 

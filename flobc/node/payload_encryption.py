@@ -22,7 +22,7 @@ def encrypt_chunks(
 
     ``context`` identifies the update (:func:`build_context`). The secret depends on the chunks too. So the same update
     is always encrypted in the same way, and a trainer can repeat it after a crash. But different updates never share a
-    secret, even if somebody creates the same chain twice.
+    secret, even if an operator creates the same chain twice.
     """
     key = trainer.derive_secret(tagged("Content", context))
     places = range(len(chunks))
@@ -155,5 +155,5 @@ class _DecryptedChunks(LazyChunks):
         return len(self._chunks) - 1  # the first one contains the keys
 
     def load(self, index: int) -> bytes:
-        """See ``LazyChunks``."""
+        """Return the chunk with this index."""
         return encrypt_chunk(self._secret, self._context, index, self._chunks[index + 1])

@@ -40,7 +40,7 @@ logger = logging.getLogger(__name__)
 
 
 def compute_updates_pause_s(missing: int) -> float:
-    """Return the pause between two reads of the updates topic while a round still waits for so many updates.
+    """Return the pause between two reads of the updates topic while a round still waits for this many updates.
 
     A read costs the broker and the validator as much as several small updates do. The pause is no longer than the work
     that the missing updates will need anyway, so it shrinks towards the end of a round.

@@ -153,8 +153,8 @@ _NOTHING = LocalResult(None, None)
 def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
     """Return the secret from which all noise of one training follows (PRIV-14).
 
-    Only the owner of ``key`` can compute it. In a simulation, all keys follow from the seed, so whoever knows the seed
-    can remove the noise.
+    Only the owner of ``key`` can compute it. In a simulation, all keys follow from the seed, so any user who knows the
+    seed can remove the noise.
     """
     return key.derive_secret(tagged("Noise", build_context(chain, trainer, base_height, k)))
 

@@ -69,7 +69,7 @@ from flobc.protocol.roles.masking_duties import MaskingRole, build_seed_shares, 
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
 
 ASSESSMENT_EVALUATIONS = 4
-"""On the virtual clock, an assessment takes as long as so many evaluations: one is real, and training costs three."""
+"""On the virtual clock, an assessment takes as long as this many evaluations: one is real, and training costs three."""
 
 T = TypeVar("T")
 

@@ -24,9 +24,9 @@ from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase
 from flobc.protocol.score_by_loss_or_accuracy import compute_score
 
 MAX_AHEAD = 4096
-"""So many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""
+"""This many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""
 KNOWN_MODELS = 16
-"""The evaluations of so many models are remembered. A model is evaluated for its block, and twice as a parent."""
+"""The evaluations of this many models are remembered. A model is evaluated for its block, and twice as a parent."""
 
 logger = logging.getLogger(__name__)
 

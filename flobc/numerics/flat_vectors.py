@@ -283,7 +283,7 @@ class ArraySource(UpdateSource):
         return len(self._arrays)
 
     def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
-        """See ``UpdateSource``."""
+        """Return one part of the updates at ``positions``."""
         start, stop = self.parts[index]
         return [self._arrays[position][start:stop] for position in positions]
 

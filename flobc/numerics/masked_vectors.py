@@ -26,7 +26,7 @@ from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Layout
 from flobc.numerics.numba_support import Float32s
 
 _STATISTICS_BITS = 16
-"""Running statistics have so many more bits than trained coordinates."""
+"""Running statistics have this many more bits than trained coordinates."""
 
 
 class Quantized(NamedTuple):
@@ -79,7 +79,7 @@ class MaskedCoding:
     def quantize(
         self, update: Float32s, exponents: Sequence[int], levels: int, noise: np.random.Generator
     ) -> Quantized:
-        """Clip a finite update (D,) to the ranges 2^``exponents``, and round it at random to so many ``levels``."""
+        """Clip a finite update (D,) to the ranges 2^``exponents``, and round it at random to this many ``levels``."""
         chunks = [bytearray(size_bytes) for size_bytes in self.chunk_bytes]
         largest = [0.0] * len(self.ends)
         clipped = 0

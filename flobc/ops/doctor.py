@@ -358,7 +358,7 @@ def check_progress(
 def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:
     """Return the heights that a quorum has sealed within these records, each with the time when the quorum was there.
 
-    Single seals prove nothing: a faulty validator can sign any height, and anybody can repeat a seal.
+    Single seals prove nothing: a faulty validator can sign any height, and any client can repeat a seal.
     """
     signers: dict[tuple[int, bytes], set[bytes]] = {}
     certified: dict[int, float] = {}
@@ -383,7 +383,7 @@ def check_redis(address: str, genesis: Genesis | None, root: Path | None = None)
         yield from _check_redis_certificates(settings)
         with closing(RedisClient(settings)) as client:
             info = client.get_info()
-            # Valkey also reports the version of Redis that it is compatible with
+            # Valkey also reports the Redis version that it is compatible with
             release = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version")
             yield CheckResult("ok", "Redis", f"answers at {client.address}, version {release}")
             yield from check_redis_settings(client)

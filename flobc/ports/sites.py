@@ -104,7 +104,7 @@ class Proxy(Protocol):
         """End the login and the connections of a study or a job, if it has any."""
 
     def list_refusals(self) -> Sequence[str]:
-        """See ``Runner``."""
+        """Return the connections that were refused."""
 
 
 class Inbox(Protocol):

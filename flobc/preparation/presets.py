@@ -56,7 +56,7 @@ PRESETS: Mapping[str, Mapping[str, Any]] = {
         "codec": "float32",
     },
     # The paper's best configuration. Every trainer holds all examples, and takes 250 batches of 32 in each round; the
-    # paper drew 18,000 of 60,000 digits. If all shards are alike, whole updates show noise best (ADR 3).
+    # paper drew 18,000 of 60,000 digits. If all shards are IID, whole updates show noise best (ADR 3).
     "paper": {
         **_PUBLISHED,
         "rounds": 30,

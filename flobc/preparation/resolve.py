@@ -579,10 +579,10 @@ def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
 
 
 def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int = 0) -> ChainParams:
-    """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
+    """Return the params with a real codec in place of ``auto``, for a model with this many trained parameters.
 
     Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
-    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (ADR 28). An adapter on many
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven SGD updates (ADR 28). An adapter on many
     ``frozen`` parameters keeps ``int16`` instead of ``sign``, which would need more of its slow rounds (ADR 68).
 
     >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]

@@ -1,4 +1,4 @@
-"""Which model of a chain is best by the validators' figures (CHAIN-35). No block depends on this."""
+"""Which model of a chain is best by the validators' metrics (CHAIN-35). No block depends on this."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LOSS = ChainMetric("loss", higher_is_better=False)
 
 @dataclass(frozen=True)
 class BestModel:
-    """The ``block`` that made the best model, and its ``child``, which has the validators' figures of this model."""
+    """The ``block`` that made the best model, and its ``child``, which has the validators' metrics of this model."""
 
     block: CertifiedHeader
     child: CertifiedHeader
@@ -42,7 +42,7 @@ def get_monitored(genesis: Genesis, name: str) -> ChainMetric:
 
 
 def _get_merit(header: Header, metric: ChainMetric) -> int | None:
-    """Return a number that is higher for a better parent model, or None if the header has no such figure."""
+    """Return a number that is higher for a better parent model, or None if the header has no such metric."""
     figure = header.loss if metric == LOSS else header.metric
     return figure if figure is None or metric.higher_is_better else -figure
 

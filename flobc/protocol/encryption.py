@@ -4,9 +4,9 @@
 *keys*, holds the secret for each validator, in a box that only this validator can open.
 
 All validators must read the same bytes. Otherwise one of them could neither score the update nor compute the next
-model. So the boxes contain no randomness: the secret determines all of them. Whoever has opened one box knows the
-secret, computes all boxes again, and sees whether another validator got a wrong one. Then the update is faulty for
-everybody.
+model. So the boxes contain no randomness: the secret determines all of them. A validator that has opened one box knows
+the secret, computes all boxes again, and sees whether another validator got a wrong one. Then the update is faulty for
+all validators.
 
 The encryption needs no checksum of its own, because the Merkle root that the trainer signed covers the encrypted
 chunks.

@@ -1,6 +1,6 @@
 """The rule of joint scoring: what validators' measurements say about the updates and about the model (JOINT-6..9).
 
-**Theory of operation.** If parties differ, each update alone can raise the loss although their mean lowers it. So
+**Theory of operation.** If the data is non-IID, each update alone can raise the loss although their mean lowers it. So
 validators look at the model that all updates make together. Each trains it briefly on its own shard, and scores an
 update by how far this training continues it or undoes it. This module answers two questions from those measurements.
 
@@ -44,11 +44,11 @@ SITE_HARM = 3 * PPM
 With 2, the largest of three honest sites lost two fifths of its weight in the early rounds, and did not get it back.
 """
 RECENT_ROUNDS = 4
-"""The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
+"""The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
 """The passes of a round, and the largest backoff. With it, the shortest step is a 32nd of the aggregate."""
 MOMENTUM_MARGINS = 5
-"""A step with momentum may raise the loss by so many times ``max_regression``. Restarts for noise cost accuracy."""
+"""A step with momentum may raise the loss by this many times ``max_regression``. Restarts for noise cost accuracy."""
 
 RecentLosses = Mapping[bytes, tuple[int, ...]]
 """Each validator's losses of the last parents, oldest first, as bits of binary32."""
@@ -82,7 +82,7 @@ def read_loss(bits: int) -> int:
 
 
 def count_doubted(validators: int) -> int:
-    """Return how many of so many validators are too few to approve an update or a model (JOINT-7).
+    """Return how many of the given number of validators are too few to approve an update or a model (JOINT-7).
 
     Three validators tolerate no fault, but a site with a mistake in its data must not approve itself. Of two, each
     would silence the other.

@@ -175,8 +175,7 @@ class AggregationParams:
     # With it, a third of the trainers of equal size cannot pull further than all others together (ADR 43).
     norm_factor_ppm: U32 = declare(
         2 * PPM,
-        "largest norm of an update, relative to the median norm; 300% in the default training without code; "
-        "0%: no limit",
+        "largest norm of an update, relative to the median norm; 300% in the default no-code training; 0%: no limit",
         maximum=_MAX_U32,
     )
     norm_cap: U64 = declare(

@@ -24,7 +24,7 @@ SCALAR_BYTES = 32
 
 
 def derive_scalar(tag: str, body: bytes) -> bytes:
-    """Return a scalar that looks random to whoever does not know all of ``body``."""
+    """Return a scalar that looks random to an attacker who does not know all of ``body``."""
     return reduce_bytes(hashlib.sha512(tagged(tag, body)).digest())
 
 

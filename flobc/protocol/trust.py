@@ -226,7 +226,7 @@ class WeightParams:
     """How trust and the number of examples determine a weight.
 
     ``sizes`` are those on which the members agreed, in ascending order of key. All other trainers only claim theirs.
-    Nobody can check a claim, so it counts at most as the median size; see ``count_sizes``.
+    No node can check a claim, so it counts at most as the median size; see ``count_sizes``.
     """
 
     weight_by: Literal["equal", "examples", "claims"] = declare(
@@ -315,7 +315,7 @@ def compute_weights(
 
 
 def find_weight_limit(params: WeightParams, active: int) -> int:
-    """Return the largest weight of one update with so many active trainers, in 2^-20 (AGG-W4)."""
+    """Return the largest weight of one update with this many active trainers, in 2^-20 (AGG-W4)."""
     return max(WEIGHT_ONE * params.max_weight_ppm // PPM, WEIGHT_ONE // max(active, 1))
 
 

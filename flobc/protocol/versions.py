@@ -77,7 +77,7 @@ def require_current(version: int, subject: str, release: str | None = None) -> N
 
 
 def describe_format(name: str) -> dict[str, str | int]:
-    """Return the keys with which a JSON file of this format begins. Nobody signs them."""
+    """Return the keys with which a JSON file of this format begins. They are not signed."""
     return {"format": name, "version": FORMATS[name], "release": __version__}
 
 

@@ -28,7 +28,7 @@ class Traffic:
 
 
 def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
-    """Return the traffic of a trainer that takes part in every round, if the chain has so many validators.
+    """Return the traffic of a trainer that takes part in every round, if the chain has this many validators.
 
     A masked update's boxes are counted for the trainers of the genesis.
     """

@@ -64,7 +64,7 @@ def build_validator_names(keys: Sequence[bytes], annotations: Annotations = NO_A
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 1.0)
 TOPS = (1, 3, 10)
 CONTRIBUTION_BLOCKS = 50
-"""The metric of contributions covers so many of the newest blocks. A service that has just started knows fewer."""
+"""The metric of contributions covers this many of the newest blocks. A service that has just started knows fewer."""
 
 
 def name_outcome(decision: Decision) -> str:

@@ -30,7 +30,7 @@ BACKDOORS_FILE_NAME = "backdoors"
 """Name of a file in a validator's data directory. It lists the backdoors that its triggers find in the newest model."""
 
 _QUIET_DRAWS = 16
-"""If a trainer is drawn so many times on average in a span of blocks, it is drawn in all but one of a million spans."""
+"""A trainer with this many draws on average in a span of blocks is drawn in all but one of a million spans."""
 
 logger = logging.getLogger(__name__)
 

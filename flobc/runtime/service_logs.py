@@ -1,4 +1,4 @@
-"""The log of a service: lines of JSON, in a file of bounded size, with all that a task prints."""
+"""The log of a service: JSON lines, in a file of bounded size, with all that a task prints."""
 
 from __future__ import annotations
 

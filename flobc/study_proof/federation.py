@@ -29,7 +29,7 @@ from flobc.study_proof.documents import require, validate_names
 
 UNSIGNED = bytes(64)
 MAX_MEMBERS = 256
-"""A version with so many cards of 3 KB still fits into a record."""
+"""A version with this many cards of 3 KB still fits into a record."""
 CERTIFICATE_LIFETIME = timedelta(days=3650)
 """A new certificate needs a new version of the federation. Members revoke one by removing its card."""
 _ADDRESS = re.compile(r"(?:[a-z0-9.-]{1,253}|\[[0-9a-f:]{2,39}\]):([1-9][0-9]{0,4})")

@@ -56,12 +56,12 @@ class ProposedStudy:
 
     @property
     def options(self) -> TaskUri | None:
-        """The options of a task without code that reads the data set, or None for any other task."""
+        """The options of a no-code task that reads the data set, or None for any other task."""
         return find_options(self.proposal)
 
     @property
     def pretrained(self) -> str | None:
-        """The name of the model that a task without code downloads, if any. Its author can be anyone."""
+        """The name of the model that a no-code task downloads, if any. Its author can be anyone."""
         return self.options.model if self.options and is_pretrained(self.options.model) else None
 
     @property
@@ -71,7 +71,7 @@ class ProposedStudy:
 
 
 def find_options(proposal: Proposal) -> TaskUri | None:
-    """See ``ProposedStudy.options``. **Raises** UsageError."""
+    """Return the options of a no-code task, or None for any other task. **Raises** UsageError."""
     kind, _, rest = proposal.genesis.task.partition(":")
     return parse_data_name(rest) if kind == PREFIX else None
 

@@ -29,7 +29,7 @@ MAX_RECORD_BYTES = 1_000_000
 
 Kind = Literal["description", "training", "validation"]
 Gap = Literal["", "privacy", "task", "failure"]
-"""Why a report has no figures: they would have no noise, the task shows no test examples, or measuring has failed."""
+"""Why a report has no statistics: they would have no noise, the task shows no test examples, or measuring failed."""
 
 
 @dataclass(frozen=True)
@@ -99,7 +99,7 @@ class Proposal(_ProposalHead):
         deadline_s: Until when sites answer, in seconds since 1970.
         seed: The seed of the first model.
         genesis: The genesis without members. Its salt is a nonce.
-        files: The task's code by path, with the line ends of Unix.
+        files: The task's code by path, with Unix line endings.
         requirements: The lines of the code's requirements.
         schema: The content of the schema that the task names, or no bytes.
         sizes: The agreed numbers of examples, by site. Other sites only claim theirs (spec/WEIGHTS.md).
@@ -184,7 +184,7 @@ class Report:
 
     Attributes:
         model: The digest of the measured model, or None if the study only describes the data.
-        software: The site's release of FLoBC.
+        software: The site's FLoBC release.
         is_external: Whether the site had no part in the model, and so measured all of its rows.
         may_have_trained: Whether some of the measured rows may have trained or chosen the model.
         has_changed_data: Whether the data set was changed during the training.

@@ -55,7 +55,7 @@ PanelBuilder = timeseries.Panel | stat.Panel
 
 
 def draw(board: Board) -> str:
-    """Return a board as JSON."""
+    """Return a dashboard as JSON."""
     built = (
         dashboard.Dashboard(board.title)
         .uid(board.uid)

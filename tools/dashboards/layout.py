@@ -1,4 +1,4 @@
-"""The parts of a Grafana dashboard (board). A row in Grafana has 24 columns."""
+"""The parts of a Grafana dashboard. A row in Grafana has 24 columns."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Row:
 
 @dataclass(frozen=True)
 class Board:
-    """One board.
+    """One dashboard.
 
     ``uid``: its file name, and its address in Grafana. ``many``: whether it can show several releases at a time.
     ``found_by``: the metric that all of its releases have.
@@ -123,7 +123,7 @@ def chain_state(gauge: str, *labels: str) -> str:
 
 def chain_config(*labels: str) -> str:
     """Return one series for each chain, with the value 1 and these labels of the configuration in force."""
-    # After a restart of Prometheus, a service's previous series has no staleness marker, and stays for five minutes.
+    # After a Prometheus restart, a service's previous series has no staleness marker, and stays for five minutes.
     return f"topk by ({CHAIN}) (1, {chain_state(pick('flobc_config_info'), *labels)})"
 
 

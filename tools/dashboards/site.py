@@ -1,4 +1,4 @@
-"""The Grafana dashboard of one site of a federation. The other boards show the chains of its studies."""
+"""The Grafana dashboard of one site of a federation. The other dashboards show the chains of its studies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# Somebody else scales: kubectl or flobc ops scale the trainers, an HPA the ledgers.
+# Scaling happens outside Helm: kubectl or flobc ops scale the trainers, an HPA the ledgers.
 scaling: external
 ratio: "3:4"
 ledgers:

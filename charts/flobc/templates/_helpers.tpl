@@ -214,7 +214,7 @@ replicas: {{ $live.spec.replicas }}
 {{- toYaml $options -}}
 {{- end -}}
 
-{{/* A quantity of Kubernetes as a number of bytes or cores. */}}
+{{/* A Kubernetes quantity as a number of bytes or cores. */}}
 {{- define "flobc.amount" -}}
 {{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
 {{- if kindIs "string" . -}}

@@ -168,7 +168,7 @@ helm.sh/hook-output-log-policy: hook-failed
 {{- range $index, $_ := include "flobc.extraObjects" . | fromYamlArray -}}
 {{- if not (and .apiVersion .kind (kindIs "map" .metadata) (.metadata).name) -}}
 {{- $reason := .Error | default "it lacks apiVersion, kind or metadata.name" -}}
-{{- fail (printf "extraObjects has an entry that is no object of Kubernetes (%s); correct object number %d." $reason (add1 $index)) -}}
+{{- fail (printf "extraObjects has an entry that is not a Kubernetes object (%s); correct object number %d." $reason (add1 $index)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -40,7 +40,10 @@ class SiteFiles:
         self._root = root
 
     def read_all(self, queue: Queue) -> Mapping[str, bytes]:
-        """See ``Inbox``. An unreadable request has no bytes. Hidden files are still being written."""
+        """Return a queue's requests by name.
+
+        An unreadable request has no bytes. Hidden files are still being written.
+        """
         requests = {}
         for path in sorted((self._root / REQUESTS / queue).glob("[!.]*")):
             if path.is_dir() and not path.is_symlink():
@@ -53,7 +56,7 @@ class SiteFiles:
         return requests
 
     def find_owner(self, queue: Queue, name: str) -> str | None:
-        """See ``Inbox``."""
+        """Return the account that owns a request's file."""
         path = self._root / REQUESTS / queue / name
         try:
             return path.owner()
@@ -63,28 +66,31 @@ class SiteFiles:
             return None
 
     def get_user(self) -> str:
-        """See ``SiteClient``. A request's file already names the account, so this is who has borrowed it."""
+        """Return the user behind the account.
+
+        A request's file already names the account, so this is who has borrowed it.
+        """
         return os.environ.get("SUDO_USER", "")
 
     def remove(self, queue: Queue, name: str) -> None:
-        """See ``Inbox``."""
+        """Delete a request's file."""
         with _using(path := self._root / REQUESTS / queue / name, "remove"):
             path.unlink(missing_ok=True)
 
     retract = remove
 
     def submit(self, queue: Queue, name: str, request: bytes) -> None:
-        """See ``SiteClient``."""
+        """Write a request into its queue's folder."""
         with _using(path := self._root / REQUESTS / queue / name, "write"):
             write_atomically(path, [request])
 
     def read(self, name: str) -> bytes | None:
-        """See ``SiteClient``."""
+        """Return a file that the site has published, or None."""
         with _using(path := self._root / PUBLIC / name, "read"):
             return path.read_bytes() if path.exists() else None
 
     def has_ended(self) -> bool:
-        """See ``SiteClient``."""
+        """Return whether the site's process has ended."""
         try:
             with (self._root / PUBLIC / _RUNNING).open("rb") as file:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -93,7 +99,7 @@ class SiteFiles:
         return True
 
     def copy(self, name: str, out: Path) -> None:
-        """See ``SiteClient``."""
+        """Copy what the site has published under this name to ``out``."""
         with _using(path := self._root / PUBLIC / name, "copy"):
             shutil.copyfile(path, out)
 

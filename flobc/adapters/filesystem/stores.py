@@ -152,7 +152,7 @@ class StoredChunks(LazyChunks):
         return len(self._places)
 
     def load(self, index: int) -> bytes:
-        """See ``LazyChunks``."""
+        """Return the chunk with this index."""
         return os.pread(self._descriptor, *self._places[index])
 
 

@@ -208,7 +208,7 @@ def get_version(settings: KafkaSettings) -> str:
         for broker in brokers:
             with contextlib.suppress(errors.KafkaError):  # a broker that has just died is still listed for some seconds
                 return ".".join(map(str, admin.get_broker_version_data(broker["broker_id"]).broker_version))
-        raise TransientError(f"No broker of Kafka at {settings.address} tells its version.", _MISSING_TOPIC_DELAY_S)
+        raise TransientError(f"No Kafka broker at {settings.address} tells its version.", _MISSING_TOPIC_DELAY_S)
 
 
 def list_volumes(settings: KafkaSettings) -> list[Usage]:
@@ -266,7 +266,7 @@ def _check(
     actual = _count_partitions(admin, topic)
     if actual == 0:  # each request may go to another broker, and they learn of a new topic at different times
         raise TransientError(
-            f"A broker of Kafka at {settings.address} does not know {topic} yet; trying again.", _MISSING_TOPIC_DELAY_S
+            f"A Kafka broker at {settings.address} does not know {topic} yet; trying again.", _MISSING_TOPIC_DELAY_S
         )
     if partitions not in (None, actual):
         raise UsageError(

@@ -54,7 +54,7 @@ class StoredTopic:
 
         folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
         if not folders or set(folders) != set(map(str, range(len(folders)))):
-            raise TransientError(f"The files of Kafka in {directory} have no topic {name}; start the system again.", 0)
+            raise TransientError(f"Kafka's files in {directory} have no topic {name}; start the system again.", 0)
         self._folders = [folders[str(number)] for number in range(len(folders))]
         try:
             self.topic_id = _read_topic_id(self._folders[0])
@@ -65,7 +65,7 @@ class StoredTopic:
                 for number, folder in enumerate(self._folders)
             }
         except (OSError, ValueError) as error:
-            raise DataError(f"The files of Kafka in {directory} cannot be read ({error}); restore them.") from error
+            raise DataError(f"Kafka's files in {directory} cannot be read ({error}); restore them.") from error
         self._next: dict[int, int] = {}
         self.seek({})
 

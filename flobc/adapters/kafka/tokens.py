@@ -62,7 +62,7 @@ class TokenEndpoint:
 
     @property
     def has_tls(self) -> bool:
-        """Whether the URL is one of HTTPS."""
+        """Whether the URL uses HTTPS."""
         return urlsplit(self.url).scheme == "https"
 
     def build_context(self) -> ssl.SSLContext:

@@ -388,7 +388,7 @@ class KafkaTopic:
                 offsets = ask(self._partitions, to_ms(self._settings.request_timeout_s))
         except KeyError as error:  # the library's answer if only some partitions have a leader
             raise TransientError(
-                f"Cannot {what} now: a partition has no leader, because a broker of Kafka at {self._settings.address} "
+                f"Cannot {what} now: a partition has no leader, because a Kafka broker at {self._settings.address} "
                 "is away; trying again.",
                 _MISSING_TOPIC_DELAY_S,
             ) from error

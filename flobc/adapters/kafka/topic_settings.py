@@ -17,7 +17,7 @@ from flobc.adapters.kafka.connection import MAX_RECORD_BYTES, RECORD_OVERHEAD_BY
 COPIES = 3
 """With three copies, of which two must have each record, a topic loses nothing and stays writable if a broker fails."""
 SEGMENT_BYTES = 16 * 1024 * 1024
-"""Size of a segment of the log topic. So much more than the kept records may be on the broker's disk."""
+"""Size of a segment of the log topic. This much more than the kept records may be on the broker's disk."""
 BROKERS_CHOICE = -1
 """As the number of partitions or copies of a new topic: the broker's default."""
 _UNLIMITED = "-1"

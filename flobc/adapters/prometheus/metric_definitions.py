@@ -37,7 +37,7 @@ PHASE_METRIC = "flobc_load_test_phase_timestamp_seconds"
 PHASE_PATH = "/load-test"
 """A PUT to PATH/RATIO/PHASE on the metrics port sets the phase of a load test, and one to PATH alone ends it."""
 PHASE_RENEWAL_S = 10
-"""A load test repeats its phase this often, so that boards can end the phase of one that was killed."""
+"""A load test repeats its phase this often, so that dashboards can end the phase of one that was killed."""
 
 SERVICE = (
     Metric("flobc_build_info", "Always 1; the labels hold this service's version and role.", ("version", "role")),

@@ -234,7 +234,7 @@ class RedisClient:
             ) from error
 
     def _explain_missing_master(self) -> FlobcError:
-        """Ask the Sentinels why they name no master, because the library reports all causes alike."""
+        """Ask the Sentinels why they name no master, because the library reports all causes in the same way."""
         names: set[str] = set()
         for sentinel in self._sentinels:
             try:

@@ -74,13 +74,13 @@ class RedisSettings:
             return cls._parse(url if "://" in url else f"redis://{url}", prefix)
         except ValueError:
             form = _SENTINEL_FORM if "+sentinel://" in url else _SERVER_FORM
-            raise UsageError(f"The address of Redis is not of the form {form}; correct it.") from None
+            raise UsageError(f"The Redis address is not of the form {form}; correct it.") from None
 
     @classmethod
     def _parse(cls, url: str, prefix: str) -> RedisSettings:
         match = _URL.fullmatch(url)
         if match is None:
-            raise ValueError("no URL of Redis")
+            raise ValueError("not a Redis URL")
         user, _, password = (match["login"] or "").partition(":")
         path = match["path"].strip("/")
         master, _, database = path.partition("/") if match["sentinel"] else ("", "", path)

@@ -78,7 +78,7 @@ class DirectoryReader(ChainReader):
             return read_block(self._root / "blocks", height) if 1 <= height <= self.height else None
 
     def has_block(self, block: Block) -> bool:
-        """See ``ChainReader``."""
+        """Return whether this block is stored."""
         with self._damage_named():
             path = get_block_path(self._root / "blocks", block.height)
             return block.height <= self.height and read_regular(path, MAX_BLOCK_BYTES) == encode(block)
@@ -102,7 +102,7 @@ class DirectoryReader(ChainReader):
 
     @cached_property
     def study_proof(self) -> bytes | None:
-        """See ``ChainReader``."""
+        """The encoded proof of the chain's study, or None."""
         with self._damage_named():
             return read_regular(self._root / STUDY, MAX_STUDY_BYTES)
 

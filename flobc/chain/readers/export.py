@@ -203,7 +203,7 @@ class ExportReader(ChainReader):
         return None if data is None else decode_block(data, self._label(entry), get_class(Block, self._version))
 
     def has_block(self, block: Block) -> bool:
-        """See ``ChainReader``."""
+        """Return whether this block is stored."""
         return self._read(get_block_entry(block.height)) == encode(block)
 
     def payload(self, update: bytes) -> Payload | None:
@@ -241,7 +241,7 @@ class ExportReader(ChainReader):
 
     @cached_property
     def study_proof(self) -> bytes | None:
-        """See ``ChainReader``."""
+        """The encoded proof of the chain's study, or None."""
         return self._read(STUDY)
 
     def _open_again(self) -> ChainReader:

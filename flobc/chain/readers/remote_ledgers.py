@@ -115,7 +115,7 @@ class LedgerReader(ChainReader):
 
     @cached_property
     def study_proof(self) -> bytes | None:
-        """See ``ChainReader``."""
+        """The encoded proof of the chain's study, or None."""
         return self._ledger.get_study()
 
     def _open_again(self) -> ChainReader:
@@ -124,16 +124,16 @@ class LedgerReader(ChainReader):
     # The methods below ask the ledgers directly, which is cheaper than a new reader for each call.
 
     def find_reconfiguration(self, height: int) -> CertifiedHeader | None:
-        """See ``ChainReader``."""
+        """Fetch the unchecked reconfiguration at this height, or None."""
         return find_reconfiguration(self._pages, height)
 
     def read_height(self) -> int:
-        """See ``ChainReader``."""
+        """Ask for the current height."""
         head = self._ledger.get_head()
         return 0 if head is None else head.height
 
     def read_first(self) -> int:
-        """See ``ChainReader``."""
+        """Ask for the height of the oldest stored block."""
         checkpoint = self._ledger.get_checkpoint()
         if checkpoint is None:
             return 1
@@ -145,23 +145,26 @@ class LedgerReader(ChainReader):
         return checkpoint.height
 
     def read_block(self, height: int) -> Block | None:
-        """See ``ChainReader``."""
+        """Fetch one block, or return None if it is not stored."""
         return self._pages.get_block(height)
 
     def read_headers(self, height: int, limit: int) -> list[Block]:
-        """See ``ChainReader``."""
+        """Fetch up to ``limit`` blocks without their bodies."""
         return self._ledger.list_blocks(height, limit)
 
     def read_kept_best(self) -> BestModel | None:
-        """See ``ChainReader``."""
+        """Return the unchecked headers of the best model that the ledgers keep, or None."""
         return self._ledger.get_best()
 
     def read_tests(self) -> dict[int, dict[str, float]]:
-        """See ``ChainReader``."""
+        """Return the test metrics by height."""
         return self.tests()
 
     def follow(self, height: int, *, bodies: bool = True, states: bool = False) -> Iterator[SeenBlock]:
-        """See ``ChainReader``. Existing blocks are fetched in parallel, because each request mostly waits."""
+        """Yield existing blocks, then new ones.
+
+        Existing blocks are fetched in parallel, because each request mostly waits.
+        """
         if not bodies:
             yield from map(SeenBlock, self._ledger.follow(height))
             return

@@ -81,7 +81,7 @@ def _announce_and_wait(source: str, address: str, console: Console) -> None:
 
 
 def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
-    # Whoever can change a release's ledgers can change its genesis too.
+    # An attacker who can change a release's ledgers can change its genesis too.
     is_trusted = genesis_path is not None or location.release.name is not None or not location.addresses
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     reader = location.watch(genesis)

@@ -26,7 +26,7 @@ from flobc import DataSource, Examples, Splits, TorchTask, TrainSettings, split_
 
 
 def build_model() -> nn.Module:
-    """Return a new model. Any module of torch works."""
+    """Return a new model. Any torch module works."""
     return nn.Sequential(nn.Linear(2, 32), nn.ReLU(), nn.Linear(32, 2))
 
 

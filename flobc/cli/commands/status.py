@@ -115,7 +115,7 @@ def find_attendance(reader: ChainReader) -> Attendance | None:
 
 
 def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:
-    """Return as JSON data how full the stores of a system are; nothing for a run, whose stores nobody measures."""
+    """Return as JSON data how full the stores of a system are; nothing for a run, whose stores are not measured."""
     stores = {
         name: {
             "used_bytes": record.usage.used_bytes,

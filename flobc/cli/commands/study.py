@@ -52,7 +52,7 @@ from flobc.study_proof.documents import explaining, validate_text
 from flobc.study_proof.records import Stop
 
 _ARRIVAL_S = 2.0
-"""Ten steps of a site. A mistyped name is reported so much later."""
+"""Ten steps of a site. A mistyped name is reported this much later."""
 
 
 @click.group(cls=Group)

@@ -32,7 +32,7 @@ _LARGEST = float(np.finfo(np.float32).max)
 _MAX_CELL_BYTES = 131_072
 """A longer cell is most likely the rest of the file after a quotation mark that is not closed."""
 _BLOCK_BYTES = 2**24
-"""pyarrow parses so much at a time, and refuses rows that are longer."""
+"""pyarrow parses this much at a time, and refuses rows that are longer."""
 
 
 @dataclass(frozen=True)

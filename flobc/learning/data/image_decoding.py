@@ -63,7 +63,7 @@ def _explained(name: str) -> Iterator[None]:
 
 @dataclass(frozen=True)
 class ImageHeader:
-    """What a file says about its image. ``size`` is width and height in pixels, and ``mode`` is that of Pillow."""
+    """What a file says about its image. ``size`` is width and height in pixels, and ``mode`` is Pillow's."""
 
     size: tuple[int, int]
     mode: str

@@ -22,7 +22,7 @@ PARTS = {
 BY_FOLDER = "folder"
 """The value of ``--partition-by`` which says that the outermost folders are sites."""
 _DESCRIPTIONS = frozenset({"", ".txt", ".md", ".pdf", ".json", ".jsonl", ".csv", ".xml", ".yaml", ".db", ".ini"})
-"""Endings of files that often lie beside images, and that nobody expects a classifier to read."""
+"""Endings of files that often lie beside images, and that no user expects a classifier to read."""
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,7 @@
 """Load a person's own data, whatever it is: a table, a folder of images, arrays, or one file per party.
 
-The result says how the data was encoded, so that other parties encode theirs alike, and people can use the model.
+The result says how the data was encoded, so that other parties encode theirs in the same way, and people can use the
+model.
 """
 
 from __future__ import annotations
@@ -93,9 +94,9 @@ UNBALANCED = 0.8
 _HELD_BACK = 0.2
 """Share of the examples for the validators, and again for the test."""
 _PIXELS = {"mean": 0.5, "scale": 0.25}
-"""Constants, so that parties with different images encode theirs alike."""
+"""Constants, so that parties with different images encode theirs in the same way."""
 _PIXELS_IN_MEMORY = 1 << 23
-"""So many values take 32 MiB, which hardly shows beside torch. Larger folders are read for each batch."""
+"""This many values take 32 MiB, which hardly shows beside torch. Larger folders are read for each batch."""
 _LARGEST_IMAGE = 32
 
 Names = npt.NDArray[np.str_]
@@ -112,7 +113,7 @@ class DataOptions:
     Only rows that meet all criteria in ``where`` are used.
 
     For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
-    converts an RGB image of Pillow to the model's input. ``encoding`` is an existing model's, which the data gets.
+    converts an RGB Pillow image to the model's input. ``encoding`` is an existing model's, which the data gets.
     """
 
     label: str = ""
@@ -224,7 +225,7 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
 def _list_pictures(
     path: Path, data_options: DataOptions, note: Callable[[str], None] = lambda _: None
 ) -> list[ImageFile] | None:
-    """Return the images of a folder or of a data set of Hugging Face, or None for other data. **Raises** DataError."""
+    """Return the images of a folder or of a Hugging Face dataset, or None for other data. **Raises** DataError."""
     files = list_files(path)
     sources = [path] if is_arrow(path) else files
     if sources and all(map(is_arrow, sources)) and has_pictures(sources[0]):

@@ -20,12 +20,12 @@ from flobc.learning.data.image_folder import ImageFile
 from flobc.learning.task_api.lazy_array import LazyArray
 
 Encode = Callable[[Any], Pixels]
-"""A function that converts an RGB image of Pillow to a model's input, of shape (channels, height, width)."""
+"""A function that converts an RGB Pillow image to a model's input, of shape (channels, height, width)."""
 
 KEPT_BYTES = 1 << 26
 """The converted photos take at most this much memory, under a tenth of a process. Others are read for each batch."""
 _LARGE_PHOTO = 16
-"""A photo is large if it has so many times the pixels of the model's input."""
+"""A photo is large if it has this many times the pixels of the model's input."""
 
 
 def open_images(listed: Sequence[ImageFile], encode: Encode) -> LazyArray:

@@ -16,9 +16,12 @@ from flobc.learning.task_api.capabilities import SegmentingTask, has_capability
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
-"""A site alone trains so many times per round. The default server optimiser makes a chain's steps 2.8 times as long."""
+"""A site alone trains this many times per round.
+
+The default server optimiser makes a chain's steps 2.8 times as long.
+"""
 _SHOWN_MASKS = 6
-"""So many rows of pictures fill a page."""
+"""This many rows of pictures fill a page."""
 
 
 class RepeatedExamples(Examples):

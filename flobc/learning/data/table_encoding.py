@@ -1,7 +1,7 @@
 """The encoding of a table: how its columns become the numbers that a model learns from.
 
-All parties of a chain must encode their data alike. The encoding is therefore computed once, from training data, and
-has a canonical text, whose digest is part of the genesis.
+All parties of a chain must encode their data in the same way. The encoding is therefore computed once, from training
+data, and has a canonical text, whose digest is part of the genesis.
 """
 
 from __future__ import annotations

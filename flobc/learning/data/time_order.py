@@ -143,7 +143,7 @@ def _is_sorted(values: npt.NDArray[Any]) -> bool:
 
 
 def _correlate(labels: npt.NDArray[Any]) -> float:
-    """Return how alike neighbouring labels are: about 0 in a random order, and at most 1."""
+    """Return how similar neighbouring labels are: about 0 in a random order, and at most 1."""
     if labels.dtype.kind == "f":
         neighbours = np.mean(np.diff(labels.astype(np.float64)) ** 2)
         strangers = 2 * labels.var(dtype=np.float64)

@@ -58,14 +58,14 @@ def build_hugging_face_task(
     tokenizer: Any = None,
     **options: Any,
 ) -> TorchTask:
-    """Return a task that trains a model of transformers with the loss that the model computes itself.
+    """Return a task that trains a transformers model with the loss that the model computes itself.
 
     ``model`` is an argument for ``from_pretrained``, or a function that builds a model. ``kind`` is the model's
     purpose: ``SequenceClassification``, ``CausalLM``, ``TokenClassification``, ``ImageClassification`` and so on.
     ``options`` are passed to ``from_pretrained``, for instance ``num_labels=5`` or ``id2label``. ``metrics`` are shown
     for the test set, for instance ``["perplexity"]`` for a language model. ``tokenizer`` is as for ``TorchTask``.
 
-    ``adapter`` is a configuration of peft, such as ``LoraConfig``. With an adapter, only the adapter and the layers
+    ``adapter`` is a peft configuration, such as ``LoraConfig``. With an adapter, only the adapter and the layers
     that the checkpoint lacks are trained and sent. Digests make sure that all parties use the same base model. The
     default ``settings`` are :data:`ADAPTER_TUNING` with an adapter, and :data:`FINE_TUNING` without.
     """
@@ -85,12 +85,12 @@ def build_hugging_face_task(
 
 
 class Checkpoint:
-    """A pretrained model of transformers. ``options`` are those of ``from_pretrained``."""
+    """A pretrained transformers model. ``options`` are those of ``from_pretrained``."""
 
     def __init__(self, name: str, kind: str, options: Mapping[str, Any]) -> None:
         self._name = name
         self._kind = kind
-        # Models of timm ignore the length of id2label, and would keep their old head.
+        # timm models ignore the length of id2label, and would keep their old head.
         self._options = {"num_labels": len(options["id2label"]), **options} if "id2label" in options else options
         self._is_first = True
 
@@ -145,7 +145,7 @@ def find_model_class(kind: str) -> Any:
 
 
 def add_adapter(base: nn.Module, adapter: Any, drawn: Sequence[str]) -> nn.Module:
-    """Return ``base`` with an adapter of peft, which holds everything that the base's checkpoint cannot give.
+    """Return ``base`` with a peft adapter, which holds everything that the base's checkpoint cannot give.
 
     These are the layers with ``drawn`` tensors, and those with running statistics. They are trained in full.
     """
@@ -186,7 +186,7 @@ def tokenize(
 ) -> Examples:
     """Convert texts to tokens. Each text is cut or padded to ``max_length`` tokens; a warning counts the cut ones.
 
-    ``tokenizer`` is a tokenizer of transformers, or an argument for ``AutoTokenizer.from_pretrained``. If no ``labels``
+    ``tokenizer`` is a transformers tokenizer, or an argument for ``AutoTokenizer.from_pretrained``. If no ``labels``
     are given, the tokens are also the labels, as language models require.
 
     ``texts`` may also be chats: lists of messages, or the objects of a chat file (`flobc docs chats`). They get the

@@ -5,7 +5,7 @@
 
 Libraries often set a seed in the middle of a training, as transformers' ``Trainer`` does. All later noise would be
 public. So each such seed is mixed with the secret. Within a training, equal seeds still give equal numbers, which code
-needs to transform an image and its mask alike. Code that replaces a state in another way is refused.
+needs to transform an image and its mask in the same way. Code that replaces a state in another way is refused.
 
 This module uses torch only if it is already imported.
 """
@@ -85,9 +85,9 @@ def derive_child_seed(seed: int, label: str) -> int:
 
 
 def seed_generator(generator: Any, seed: int) -> None:
-    """Seed a generator of torch, numpy or Python. A secret seed gives it 256 secret bits; on a GPU, 63.
+    """Seed a torch, NumPy or Python generator. A secret seed gives it 256 secret bits; on a GPU, 63.
 
-    **Raises** UsageError if the seed is secret and this version of torch stores its state in an unknown form.
+    **Raises** UsageError if the seed is secret and this torch version stores its state in an unknown form.
     """
     if not isinstance(seed, SecretSeed):
         set_public_seed(generator, seed)
@@ -127,7 +127,7 @@ def _find_twister_words() -> int:
     if start < 0:
         raise UsageError(
             f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
-            "could compute a task's noise; install a version of torch from 2.7 to 2.13."
+            "could compute a task's noise; install a torch version from 2.7 to 2.13."
         )
     return start
 

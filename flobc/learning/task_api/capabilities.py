@@ -59,7 +59,7 @@ class SuggestingTask(Protocol):
     """A task that knows which settings of a chain suit it."""
 
     def suggest_settings(self, trainers: int) -> Suggestions:
-        """Return the settings for a chain with so many trainers. No data has been loaded yet."""
+        """Return the settings for a chain with this many trainers. No data has been loaded yet."""
 
 
 class LoopDeclaringTask(Protocol):

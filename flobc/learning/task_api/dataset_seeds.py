@@ -53,7 +53,7 @@ def derive_public_seed(seed: int, label: str) -> int:
 
 
 def set_public_seed(generator: Any, seed: int) -> None:
-    """Seed a generator of Python, numpy or torch with any integer. Some use only 32 of its bits."""
+    """Seed a Python, NumPy or torch generator with any integer. Some use only 32 of its bits."""
     if isinstance(generator, random.Random):
         generator.seed(seed % SEED_SPACE)
     elif isinstance(generator, np.random.RandomState):
@@ -81,7 +81,7 @@ def seed_own_generators(owners: Iterable[Any], set_seed: Callable[[Any, str], No
     """Seed the generators of datasets and functions, of the datasets that they wrap, and of their transforms.
 
     ``set_seed`` gets each generator with a label. Generators that began with equal states get the same label, so that
-    the transforms of an image and of its mask still move alike. Seed Python's default generator first.
+    the transforms of an image and of its mask still move in the same way. Seed Python's default generator first.
     """
     owners = tuple(owners)
     equal = _find_equal(owners)

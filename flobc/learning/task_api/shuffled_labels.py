@@ -24,7 +24,7 @@ _SHUFFLES = 10
 _DEVIATIONS = 2.4
 """With ten shuffles, a model without skill is further ahead than this in about one of 40 test sets (Student's t)."""
 _EXAMPLES = 2048
-"""So many examples show a correlation of 0.05. More would only take time and memory."""
+"""This many examples show a correlation of 0.05. More would only take time and memory."""
 _ROUNDING = 1e-6
 """A sum of float32 numbers changes by about this share with their order."""
 

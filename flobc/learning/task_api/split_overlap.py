@@ -27,10 +27,10 @@ _ROWS = 200_000
 _ARRAY_BYTES = 1 << 28
 _ITEMS = 2048
 _ITEM_BYTES = 1 << 25
-"""Contents are compared for at most so much of each part of arrays, or of a dataset: about a second of reading."""
+"""Contents are compared for at most this much of each part of arrays, or of a dataset: about a second of reading."""
 _DEVIATIONS = 5
-"""So many standard deviations, because repeated rows come in clusters, and an alarm must not come by chance."""
-_EFFECTS = {"test": "the test figures are too good", "validation": "validators reward a model that memorises them"}
+"""This many standard deviations, because repeated rows come in clusters, and an alarm must not come by chance."""
+_EFFECTS = {"test": "the test metrics are too good", "validation": "validators reward a model that memorises them"}
 
 
 @dataclass

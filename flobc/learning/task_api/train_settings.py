@@ -45,7 +45,7 @@ class TrainSettings:
         warmup_rounds: Rounds of the chain during which the learning rate rises.
         schedule: How the learning rate then falls to 0: ``constant``, ``linear`` or ``cosine``.
         schedule_rounds: The round at which the schedule ends.
-        micro_batch_size: Gradient accumulation: a batch is computed in parts of so many examples; 0 means at once.
+        micro_batch_size: Gradient accumulation: a batch is computed in parts of this many examples; 0 means at once.
             The step is the same, unless examples affect each other, as with BatchNorm.
         validation_examples: How many of its examples a validator uses in a round. 0 means all for a small model, and
             a sample that suits the trainers' work for a large one (`flobc docs sizing`).

@@ -25,7 +25,7 @@ from flobc.learning.task_api.task import DataSource, Examples, Task, Vector, map
 logger = logging.getLogger(__name__)
 
 PROBE_EXAMPLES = 512
-"""A probe has at most so many examples. A share is then exact to about 2 points, and a large shard costs no more."""
+"""A probe has at most this many examples. A share is then exact to about 2 points, and a large shard costs no more."""
 SUSPICIOUS_EFFECT = 0.2
 """From this effect on, a backdoor is reported. Small marks move models without a backdoor by a few points."""
 

@@ -15,7 +15,7 @@ from flobc.text.warning_once import warn_once
 _SCHEDULE = ("warmup_rounds", "schedule", "schedule_rounds")
 """FLoBC applies these to the learning rate, so a loop has to read only that."""
 _ADDITIONS = ("momentum", "weight_decay", "clip_norm", "autocast", "warmup_rounds", "schedule", "micro_batch_size")
-"""These are off unless somebody asks for them, also in a task's own settings."""
+"""These are off unless the user asks for them, also in a task's own settings."""
 
 
 class _WatchedSettings(TrainSettings):

@@ -11,7 +11,10 @@ from flobc.learning.task_api.train_settings import TrainSettings, decode_train_s
 from flobc.protocol.genesis import Genesis
 
 LARGE_FROM = 1 << 23
-"""From so many weights on, frozen ones included, passes through the model take most of a round. ResNet-18 has more."""
+"""From this many weights on, frozen ones included, passes through the model take most of a round.
+
+ResNet-18 has more.
+"""
 SMALLEST_SAMPLE = 24
 """The attack search has judged this size (ADR 69)."""
 _TRAINED_PER_SAMPLED = 8
@@ -19,13 +22,13 @@ _TRAINED_PER_SAMPLED = 8
 _SAMPLE_FOR_EPOCHS = 64
 """A validator does not know the trainers' shards. This is the share of one with about 500 examples."""
 _UNKNOWN_BATCH = 8
-"""A script's step counts as so many examples, the default of transformers."""
+"""A script's step counts as this many examples, the transformers default."""
 _FEWEST_STEPS = 1 + SMALLEST_SAMPLE // _UNKNOWN_BATCH
 """A warm-up may waste the first step."""
 
 
 def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bool = False) -> int | None:
-    """Return how many examples a validator uses for a model with so many ``weights``, or None for all.
+    """Return how many examples a validator uses for a model with this many ``weights``, or None for all.
 
     >>> [compute_sample_size(TrainSettings(steps=100, batch_size=8), weights) for weights in (10**6, 10**9)]
     [None, 100]

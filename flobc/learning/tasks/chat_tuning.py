@@ -46,14 +46,14 @@ from flobc.protocol.genesis import decode_genesis
 logger = logging.getLogger(__name__)
 
 _BATCH_SIZE = 8
-"""The default of trl."""
+"""The trl default."""
 _STEPS = 20
 """With fewer, a round spends more time on scoring than on training."""
 _SCORED_TOKENS = 256
-"""Short chats share a pass of so many tokens. On a CPU, a token then costs 0.7 as much as in a chat of 55 alone."""
+"""Short chats share a pass of this many tokens. On a CPU, a token then costs 0.7 as much as in a chat of 55 alone."""
 _KEPT = "logits_to_keep"
 _NEW_TOKENS = 256
-"""An answer ends here if the model does not end it. On a CPU, a small model writes so many in about half a minute."""
+"""An answer ends here if the model does not end it. On a CPU, a small model writes this many in about half a minute."""
 
 Sums = tuple[int, float, int]
 """Of the answers in one chat: the number of tokens, the sum of their losses, and how many are predicted."""

@@ -1,6 +1,6 @@
-"""How a model without code is trained, unless it is pretrained. ADR 60 has the measurements behind the numbers.
+"""How a no-code model is trained, unless it is pretrained. ADR 60 has the measurements behind the numbers.
 
-Trainers take a few steps of SGD, so that the mean of their updates is close to what pooled data would give. The
+Trainers take a few SGD steps, so that the mean of their updates is close to what pooled data would give. The
 server's momentum and many rounds do the rest. A local Adam moves each coordinate about equally far, so the mean acts as
 a vote, and a site that alone has a class is outvoted.
 """
@@ -28,7 +28,7 @@ def suggest_training(*, is_table: bool) -> dict[str, Any]:
     return {
         "rounds": 50 if is_table else 100,  # with more, small tables overfit; with fewer, images stay below pooled data
         "schedule": "linear",  # or the last model depends on the last batches, by several points at one site
-        # The loss of images varies so much: at 1 %, restarts of the momentum cost up to 3 points. A table's does not,
+        # The loss of images varies this much: at 1 %, restarts of the momentum cost up to 3 points. A table's does not,
         # and with 10 % a hostile site tripled it in 25 rounds.
         "max_regression": "2%" if is_table else "10%",
         # Updates vanish at sites that the model fits. With 200 %, a site with its own classes lost over 20 points.

@@ -50,7 +50,7 @@ def load_exported_tensors(path: Path, module: nn.Module) -> None:
         Module.load_state_dict(module, tensors)
     except RuntimeError as error:
         raise DataError(
-            f"{path} has other layers than this version of FLoBC builds for its model; use the version that exported "
+            f"{path} has other layers than this FLoBC version builds for its model; use the version that exported "
             "it, or train it again."
         ) from error
 

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 _ROWS = 1024
 _LARGE_INPUTS = 16
-"""So many rows, and so many texts or images, are computed at once."""
+"""This many rows, and this many texts or images, are computed at once."""
 
 
 class ExportedModel:

@@ -1,4 +1,4 @@
-"""Variants of the task ``fashion-mnist`` for studies of parties whose data differ.
+"""Variants of the task ``fashion-mnist`` for studies of parties whose data is non-IID.
 
 Their names are ``fashion-mnist:small`` and so on.
 

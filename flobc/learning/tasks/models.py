@@ -22,7 +22,7 @@ class ChannelsLastConv2d(nn.Conv2d):
 
 
 class ChannelsLastFlatten(nn.Module):
-    """Flattens (N, C, H, W) to (N, H * W * C), the order of Keras.
+    """Flattens (N, C, H, W) to (N, H * W * C), as Keras orders them.
 
     If the channels are last in memory, nothing is copied.
     """

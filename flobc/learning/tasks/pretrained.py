@@ -1,4 +1,4 @@
-"""A pretrained model of Hugging Face for a person's own texts or images: its inputs, its new head, and its adapter."""
+"""A pretrained Hugging Face model for a person's own texts or images: its inputs, its new head, and its adapter."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ class PretrainedModel:
         if own is None or own.get("fixed_input_size"):
             raise UsageError(
                 f"{self._name} sets the size of its images itself; leave out --image-size, or choose a convolutional "
-                "model of timm."
+                "timm model."
             )
         shape = [own["input_size"][0], self._image_size, self._image_size]
         return {"pretrained_cfg": {**own, "input_size": shape, "test_input_size": shape}}
@@ -129,7 +129,7 @@ class PretrainedModel:
         return [f"texts are cut after {limit} tokens; {full} reach that length"] if full else []
 
     def encode_picture(self, picture: Any) -> npt.NDArray[np.float32]:
-        """Return an RGB image of Pillow as the model expects it. **Shapes**: (3, height, width)."""
+        """Return an RGB Pillow image as the model expects it. **Shapes**: (3, height, width)."""
         pixels: npt.NDArray[np.float32] = self._image_processor(picture, return_tensors="pt")["pixel_values"][0].numpy()
         return pixels
 

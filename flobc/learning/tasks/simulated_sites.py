@@ -1,7 +1,7 @@
 """Public data in the shape of a study: a few unequal sites, each of which trains and validates on its own examples.
 
 ``digits:sites=4`` is a table with 64 columns, and ``fashion-mnist:sites=4`` has images of 14x14 pixels. Models and
-training are those of a study without code, so these tasks measure its defaults.
+training are those of a no-code study, so these tasks measure its defaults.
 
 **Example**: ``flobc run digits:sites=4,differ=classes --compare-alone``
 """
@@ -39,7 +39,7 @@ DATA_SETS = tuple(_OUTCOME)
 _LABELS_ALPHA = 0.5
 """The usual skew in papers on federated learning, such as NIID-Bench."""
 _IMAGES = 7_500
-"""So many training images give each site hundreds to thousands, as hospitals have."""
+"""This many training images give each site hundreds to thousands, as hospitals have."""
 _VALIDATION_IMAGES = 1_200
 """A fifth as many as the sites train on, about as in a study."""
 _TESTS = 4_000
@@ -47,7 +47,7 @@ _TESTS = 4_000
 _UNIT_FACTOR = 10
 """As millimetres for centimetres."""
 _EARLIER_SHARE = 5
-"""One in so many training examples belongs to no site. The trained first model has learnt from these."""
+"""One in this many training examples belongs to no site. The trained first model has learnt from these."""
 _EARLIER_STEPS = 300
 """Several passes over these examples."""
 

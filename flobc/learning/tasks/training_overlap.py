@@ -30,7 +30,10 @@ from flobc.learning.tasks.rare_classes import compute_class_weights
 _SAME_LOSS = 2e-6
 """A relative difference of some roundings in float32, as another order of the examples causes."""
 _MAX_DIVISIONS = 70
-"""So many ways exist to give some of eight validators one more example. Each further try could match by chance."""
+"""There are this many ways to give some of eight validators one more example.
+
+Each further try could match by chance.
+"""
 
 
 @dataclass(frozen=True)
@@ -57,13 +60,13 @@ class Overlap:
         """Yield a sentence about the data that has trained the model, and one about suspected data."""
         if self.trained:
             yield (
-                f"{', '.join(self.trained)} trained this model, so the figures of all examples are biased; use "
+                f"{', '.join(self.trained)} trained this model, so the metrics of all examples are biased; use "
                 "those of the test examples."
             )
         if self.suspected:
             yield (
                 f"{', '.join(self.suspected)} may have trained this model, because the number of training examples is "
-                "the same. FLoBC cannot tell which were tested, so these figures may be too good."
+                "the same. FLoBC cannot tell which were tested, so these metrics may be too good."
             )
 
 

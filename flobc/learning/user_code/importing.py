@@ -169,7 +169,7 @@ def list_unmet(requirements: Iterable[str]) -> Iterator[str]:
 
 
 def read_source(file: Path) -> bytes:
-    """Return a file's bytes with the line ends of Unix, because Git changes line ends on Windows."""
+    """Return a file's bytes with Unix line endings, because Git changes line ends on Windows."""
     try:
         return file.read_bytes().replace(b"\r\n", b"\n")
     except OSError as error:

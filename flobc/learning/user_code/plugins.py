@@ -27,7 +27,7 @@ from flobc.text.did_you_mean import suggest
 ATTACK_GROUP = "flobc.attacks"
 RULE_GROUP = "flobc.rules"
 RULE_INPUTS = 2
-"""The function of every kind of rule gets so many positional arguments. All others are the user's."""
+"""The function of every kind of rule gets this many positional arguments. All others are the user's."""
 ALLOW_VARIABLE = "FLOBC_ALLOW_RULES"
 _TYPES: dict[str, type] = {"int": int, "float": float, "bool": bool, "str": str}
 

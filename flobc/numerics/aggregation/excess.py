@@ -26,12 +26,15 @@ from flobc.numerics.numba_support import Int64s
 from flobc.numerics.thread_pool import for_each
 
 TOLERANCE = 2
-"""A magnitude counts beyond so many times the usual one. With 1, sites that merely differ look more like attackers."""
+"""A magnitude counts beyond this many times the usual one.
+
+With 1, sites that merely differ look more like attackers.
+"""
 SMOOTHING = 8
 """An average magnitude divided by this is added to the usual one. Otherwise one idle coordinate could decide."""
 _LENGTH_BITS = 25
 _BLOCK = 1024
-"""So many coordinates are handled at a time. This needs at most 24 KiB for each update."""
+"""This many coordinates are handled at a time. This needs at most 24 KiB for each update."""
 
 
 def compute_excess(rows: UpdateRows, norms: Sequence[int], byzantine: int) -> list[int]:

@@ -9,7 +9,7 @@ For example, a center is a weighted sum of the updates, so its distance to each 
 products.
 
 *Speed.* A compiled loop multiplies two rows with two other rows at once, and keeps the sums in registers. For many rows
-the matrix product of numpy is faster.
+NumPy's matrix product is faster.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from flobc.numerics.numba_support import Float64s, Int32s, Int64s, kernel, row_a
 from flobc.numerics.shares import DISCOUNT_ONE
 
 _BLOCK = 256
-"""So many coordinates of all rows are multiplied at a time. They should fit into the second-level cache."""
+"""This many coordinates of all rows are multiplied at a time. They should fit into the second-level cache."""
 _LARGE_BLOCK = 2048
 _LENGTH_BITS = 25
 _MANY_ROWS = 512

@@ -245,7 +245,7 @@ class EncodedSource(UpdateSource):
         return len(self._updates)
 
     def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
-        """See ``UpdateSource``."""
+        """Return one part of the updates at ``positions``."""
         decoded = self._decoded if self._keeps else {}
         missing = [position for position in positions if (position, index) not in decoded]
         if missing:
@@ -263,7 +263,7 @@ class EncodedSource(UpdateSource):
         return [decoded[position, index] for position in positions]
 
     def read_entries(self, index: int, positions: Sequence[int]) -> Entries | None:
-        """See ``UpdateSource``."""
+        """Return the sparse entries of one part of these updates, or None."""
         layout = self._decoder.layout
         codec = self._decoder.codec
         start, stop = bounds = self.parts[index]

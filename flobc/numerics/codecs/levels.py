@@ -43,7 +43,7 @@ def get_level(bits: int) -> np.float32:
 
 @kernel
 def add_squares(level: int, count: int, squares: Squares) -> bool:
-    """Add ``count`` squares of a level to ``squares``. Return whether so many coordinates may have this level."""
+    """Add ``count`` squares of a level to ``squares``. Return whether this many coordinates may have this level."""
     if not count or not MIN_PATTERN <= level << 16 < LARGEST_PATTERN:
         return not count and not level
     mantissa = (level & 127 | 128) << 7

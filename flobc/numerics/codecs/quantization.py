@@ -296,7 +296,7 @@ class Float32Codec:
         return 4 * count
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
-        """See ``BlockCodec``."""
+        """Encode each range as one chunk."""
         chunks = []
         for index, (start, stop) in enumerate(ranges):
             values = wanted.cut(start, stop).compute()
@@ -306,7 +306,7 @@ class Float32Codec:
         return chunks
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
-        """See ``BlockCodec``. It adds the same numbers to ``squares`` as ``int16`` would for these values (AGG-8).
+        """Decode the chunks, and add the same numbers to ``squares`` as ``int16`` would for these values (AGG-8).
 
         **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
         """

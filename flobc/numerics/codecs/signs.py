@@ -55,7 +55,7 @@ class SignCodec:
         return -(-count // 8) + _LEVEL_BYTES * -(-count // BLOCK)
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
-        """See ``BlockCodec``."""
+        """Encode each range as one chunk."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
         bad = _encode_chunks(wanted, places, np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32))
@@ -66,7 +66,7 @@ class SignCodec:
         return encoded
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
-        """See ``BlockCodec``."""
+        """Decode the chunks of these ranges."""
         chunks = [bytes(data) for data in chunks]
         places = locate_chunks(chunks, ranges, decoded[:2], self.count_bytes)
         bad = _decode_chunks(places, decoded, squares, np.empty(BLOCK, np.int32))

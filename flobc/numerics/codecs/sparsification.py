@@ -75,7 +75,7 @@ class SparseCodec:
         return full * _count_block_bytes(BLOCK, self.shift) + (_count_block_bytes(rest, self.shift) if rest else 0)
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
-        """See ``BlockCodec``."""
+        """Encode each range as one chunk."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
         memory = _Memory(
@@ -90,7 +90,7 @@ class SparseCodec:
         return encoded
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
-        """See ``BlockCodec``."""
+        """Decode the chunks of these ranges."""
         entries = self.read_entries(chunks, ranges, squares)
         if len(decoded.out):
             _add_entries(entries, locate_chunks(chunks, ranges, decoded[:2], self.count_bytes), decoded)

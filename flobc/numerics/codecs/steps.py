@@ -2,8 +2,8 @@
 
 **Theory of operation.** The aggregation rule and the server optimiser give a *target* model. Validators encode the
 difference between the target and the parent with the chain's codec, like an update. The next model is *defined* as the
-parent plus this decoded step. So whoever has the parent gets the same model from the step alone, bit for bit. If the
-codec has error feedback, what it left out is the chain's residual, which enters the next step.
+parent plus this decoded step. So a node that has the parent gets the same model from the step alone, bit for bit. If
+the codec has error feedback, what it left out is the chain's residual, which enters the next step.
 """
 
 from __future__ import annotations

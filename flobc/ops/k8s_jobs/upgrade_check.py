@@ -1,4 +1,4 @@
-"""Refuses an upgrade to a version of FLoBC that cannot continue the release's chain. Every image can run this."""
+"""Refuses an upgrade to a FLoBC version that cannot continue the release's chain. Every image can run this."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
 
 
 def require_supported(data: bytes, chain: str) -> Genesis:
-    """Return a genesis if this version of FLoBC can continue its chain. **Raises** UsageError."""
+    """Return a genesis if this FLoBC version can continue its chain. **Raises** UsageError."""
     try:
         genesis = decode_genesis(data, f"ConfigMap {chain}")
         validate_genesis(genesis)
     except (UsageError, RemoteProtocolError) as error:
         raise UsageError(
-            f"This version of FLoBC cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
+            f"This FLoBC version cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
             "Keep the images (image.tag) of the version that runs now, or see the chart's UPGRADING.md."
         ) from error
     return genesis

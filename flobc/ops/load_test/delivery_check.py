@@ -111,7 +111,7 @@ class DecisionLog:
         return frozenset().union(*(self._trainers.get(height, frozenset()) for height in range(first, last + 1)))
 
     def count_joining_blocks(self, first: int, ready: int, trainers: int) -> int | None:
-        """Return how many blocks after ``ready`` so many trainers had taken part, counted from block ``first`` on.
+        """Return how many blocks after ``ready`` this many trainers had taken part, counted from block ``first`` on.
 
         Return None if they have not yet.
         """

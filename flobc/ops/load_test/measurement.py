@@ -309,7 +309,7 @@ class StepRunner:
     def _check_updates(self) -> str:
         delivery = self._delivery_check
         if delivery is None:
-            return "none decided twice; lost updates not checked, because the address of Kafka is unknown (--kafka)"
+            return "none decided twice; lost updates not checked, because the Kafka address is unknown (--kafka)"
         delivery.catch_up(DELIVERY_CHECK_S)
         self._read_blocks(self._watch.height)
         statuses = delivery.count_statuses(self._book)

@@ -16,7 +16,7 @@ from flobc.ops.local.system import Say
 from flobc.ports.scaler import ScaledRole
 
 OpenMetrics = Callable[[ScaledRole, int], AbstractContextManager[Sequence[str]]]
-"""Yields the metrics addresses of the first processes of a role, at most so many; none if one of them is unknown."""
+"""Yields the metrics addresses of the first processes of a role, at most this many; none if one of them is unknown."""
 Announce = Callable[[LoadStep, Phase], None]
 BusyReadings = list[tuple[float, float]]
 """For each process, the time of the reading and its busy seconds so far."""
@@ -57,7 +57,7 @@ def compute_busy_share(before: BusyReadings, after: BusyReadings) -> float | Non
 
 @contextmanager
 def announcing(open_metrics: OpenMetrics, say: Say) -> Iterator[Announce]:
-    """Yield a function that sets the phase which the boards show. It neither blocks nor fails.
+    """Yield a function that sets the phase which the dashboards show. It neither blocks nor fails.
 
     The first validator exports the phase, because it runs in every step.
     """
@@ -81,7 +81,7 @@ def _send_phases(addresses: Sequence[str], paths: queue.SimpleQueue[str], say: S
                 send_request(address, "PUT", path)
         except FlobcError as error:
             if not has_failed:
-                say(f"The boards may miss phases of this load test. {error}")
+                say(f"The dashboards may miss phases of this load test. {error}")
             has_failed = True
         if path == PHASE_PATH:
             return

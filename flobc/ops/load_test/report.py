@@ -384,7 +384,7 @@ def _build_deadlines(measurements: Sequence[Measurement]) -> list[str]:
         return []
     rounds = show_count(sum(each.deadlines for each in measurements), "round")
     return [
-        f"**{rounds} waited for the deadline** (at {', '.join(names)}), so the round timeout affects the figures.",
+        f"**{rounds} waited for the deadline** (at {', '.join(names)}), so the round timeout affects the measurements.",
         "",
     ]
 

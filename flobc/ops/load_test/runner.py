@@ -15,7 +15,7 @@ from flobc.text.formatting import show_count
 
 
 def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadResults:
-    """Run all measurements that are missing in ``output``, write the report there, and return its figures.
+    """Run all measurements that are missing in ``output``, write the report there, and return its measurements.
 
     Each measurement is saved at once. After an interruption, the same call runs only the missing ones.
 

@@ -65,7 +65,7 @@ def find_runner(directory: Path, port: int) -> Runner:
 
 
 def read_java_version() -> int:
-    """Return the major version of Java on the PATH, or 0 when there is none."""
+    """Return the major Java version on the PATH, or 0 when there is none."""
     match = re.search(r'version "(\d+)', ask("java", "-version"))
     return int(match[1]) if match else 0
 

@@ -85,7 +85,7 @@ def build_task_image(recipe: Recipe, say: Say) -> TaskImage:
         weights_bytes = _download_weights(recipe, context, packages, task)
         image = _build(recipe, context, "task")
     say("Trying the image without a network, and measuring its memory ...")
-    advice = "It worked with a network, so it downloads something other than weights of Hugging Face or torch.hub"
+    advice = "It worked with a network, so it downloads something other than Hugging Face or torch.hub weights"
     measured = _run_trial(recipe, image, task, ["--network", "none"], f"{advice}; add that file with --include.")
     if measured.code != code.compute_digest().hex():
         raise UsageError(f"The code in {recipe.folder} changed during the build; repeat the command.")
@@ -172,7 +172,7 @@ def _run_trial(recipe: Recipe, image: str, task: str, options: Sequence[str], ad
     if done.returncode == _KILLED:
         raise UsageError(f"The task {task} was killed, probably for lack of memory; give Docker more.")
     if done.returncode and f"'{_TRIAL}'" in done.stderr:
-        raise UsageError("The trainer's image has another version of FLoBC than this command; use the same version.")
+        raise UsageError("The trainer's image has another FLoBC version than this command; use the same version.")
     _require(done, f"The task {task} fails in its image", advice)
     return Measurement(**json.loads(done.stdout.splitlines()[-1]))
 

@@ -35,7 +35,7 @@ _SERVICES = ("flobc_trainer.service", "flobc_validator.service")
 
 @dataclass(frozen=True)
 class Measurement:
-    """What a task needs with one party's data. The memory figures are peaks of the process's resident memory.
+    """What a task needs with one party's data. The memory numbers are peaks of the process's resident memory.
 
     ``parameters`` counts the values that updates contain, and ``frozen`` the others. ``code`` is the digest in hex.
     ``codec`` is the task's default for ``--codec``.

@@ -77,6 +77,6 @@ def _build_resources(needed_bytes: float) -> dict[str, dict[str, str]]:
 
 
 def _show(size_bytes: float) -> str:
-    """Return a quantity of Kubernetes, rounded up, so that small changes of a measurement do not change the values."""
+    """Return a Kubernetes quantity, rounded up, so that small changes of a measurement do not change the values."""
     rounded = math.ceil(size_bytes / _STEP_BYTES) * _STEP_BYTES
     return f"{rounded // GIB}Gi" if rounded % GIB == 0 else f"{rounded // MIB}Mi"

@@ -23,7 +23,7 @@ from flobc.protocol.params import MAX_MASKING_TRAINERS, ChainParams
 from flobc.protocol.trust import WEIGHT_ONE, Standing, compute_weights, get_agreed_sizes
 
 LEVELS = 2**15 - 1 - MAX_MASKING_TRAINERS
-"""The trainers divide so many levels by weight. Each gets at least one, and their sum fits into 16 signed bits."""
+"""The trainers divide this many levels by weight. Each gets at least one, and their sum fits into 16 signed bits."""
 
 
 def is_new_key(state: ChainState, record: MaskingKey) -> bool:

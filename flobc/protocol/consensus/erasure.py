@@ -50,9 +50,9 @@ def apply_forgotten(state: ChainState, record: Forgotten) -> ChainState:
 
 
 def get_forgotten_before(state: ChainState, member: bytes) -> int:
-    """Return the base height below which the updates of a trainer are to be forgotten; 0 if there was no request.
+    """Return the base height below which the updates of a trainer must be forgotten; 0 if there was no request.
 
-    For a validator, this is the height below which all updates are to be forgotten.
+    For a validator, this is the height below which all updates must be forgotten.
     """
     own = state.core.forgets.get(member) if _is_trainer(state.core, member) else None
     return max(0 if own is None else own.before, get_agreed_height(state))
@@ -74,7 +74,7 @@ def get_agreed_height(state: ChainState) -> int:
 
 
 def is_forgotten(state: ChainState, trainer: bytes, base_height: int) -> bool:
-    """Return whether a trainer's updates from this base are to be forgotten (PRIV-9)."""
+    """Return whether a trainer's updates from this base must be forgotten (PRIV-9)."""
     return base_height < get_forgotten_before(state, trainer)
 
 

@@ -26,7 +26,7 @@ from flobc.protocol.sync_schemes import SyncParams, get_target
 GRACE_STEP = 2**32 - 1
 """The step that Timeouts for the grace period name. No round reaches it."""
 MAX_DOUBLINGS = 6
-"""The delay of a return doubles at most so often, so that a repaired trainer is not excluded for long."""
+"""The delay of a return doubles at most this many times, so that a repaired trainer is not excluded for long."""
 
 
 def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:

@@ -42,7 +42,7 @@ from flobc.protocol.sync_schemes import get_oldest_base
 from flobc.protocol.trust_policies import carry
 
 MAX_WAITING_BLOCKS = 16
-"""A confirmed plan waits at most so many blocks for updates that the incoming validators cannot read."""
+"""A confirmed plan waits at most this many blocks for updates that the incoming validators cannot read."""
 
 
 def _list_fixed_params(params: ChainParams) -> dict[str, object]:

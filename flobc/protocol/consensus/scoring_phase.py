@@ -38,7 +38,7 @@ from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.trust_policies import is_distrusted
 
 GRACE_DIVISOR = 10
-"""After a quorum has assessed, a pass waits for the other validators for one of so many parts of a round timeout."""
+"""After a quorum has assessed, a pass waits for the other validators for the round timeout divided by this number."""
 UNMASKING_STEP = 2**32 - 2
 """The step that Timeouts name while a round waits for the seeds of its masked updates (MASK-11)."""
 

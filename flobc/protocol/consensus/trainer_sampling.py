@@ -27,7 +27,7 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import SyncParams, get_oldest_base
 
 MAX_SAMPLES = 16
-"""The state has the samples of at most so many bases. Updates from older ones are not decided."""
+"""The state has the samples of at most this many bases. Updates from older ones are not decided."""
 
 Samples = dict[int, tuple[bytes, ...]]
 
@@ -42,7 +42,7 @@ def is_available(params: ChainParams, entry: TrainerEntry) -> bool:
 
 
 def count_sample(sync: SyncParams, available: int) -> int:
-    """Return how many of so many available trainers are drawn for a round (SYNC-17)."""
+    """Return how many of the given number of available trainers are drawn for a round (SYNC-17)."""
     return min(available, max(-(-available * sync.participation_ppm // PPM), sync.min_updates))
 
 

@@ -58,7 +58,7 @@ def count_payload_bytes(genesis: Genesis) -> int:
 
 
 def count_trained_bytes(params: ChainParams, trained: int) -> int:
-    """Return an upper bound for the size of so many trained coordinates in whole blocks (ROUND-2)."""
+    """Return an upper bound for the size of this many trained coordinates in whole blocks (ROUND-2)."""
     if params.codec == "sparse":
         return 2 * trained >> params.density_shift
     # With signs, up to a sixteenth of the coordinates take two bytes (AGG-35).

@@ -61,7 +61,7 @@ class Checkpoint:
 def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
     """Return the state of the chain right after the round of the checkpoint's block closed.
 
-    The checkpoint can come from anybody, because everything in it except the offset is checked.
+    The checkpoint can come from any source, because everything in it except the offset is checked.
 
     **Raises** VerificationError if the checkpoint is not proved by quorums of the validators in force.
     """

@@ -76,7 +76,7 @@ MAX_HEIGHTS_AHEAD = 16
 The trainer can have read more of the log than the validator.
 """
 MAX_PRESENCES = 100
-"""So many Presences are published at once. A few pods of trainers then return together, and votes hardly wait."""
+"""This many Presences are published at once. A few pods of trainers then return together, and votes hardly wait."""
 
 
 @dataclass(frozen=True)

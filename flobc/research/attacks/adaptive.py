@@ -17,7 +17,7 @@ from flobc.research.attacks.search_space import SearchRange, SearchSpace
 from flobc.text.did_you_mean import suggest
 
 _SAMPLE = 1024
-"""Attackers compute a gradient on at most so many examples: enough to match a validator, and cheaper than a round."""
+"""Attackers compute a gradient on at most this many examples: enough to match a validator, and cheaper than a round."""
 _BATCHES = 4
 """A gradient is computed in batches of this many training batches, which is faster and still fits into memory."""
 _RATE = 1e-3
@@ -114,8 +114,8 @@ class Adaptive(OmniscientAttack):
             than the median honest update, this share of the difference is added along the gradient.
         weight: The share of the weight that the attackers expect, which says at which model they take the gradient.
         wait: The share of the run's rounds in which they are honest at first.
-        on: They then attack for so many rounds,
-        off: are honest for so many rounds, and repeat this.
+        on: They then attack for this many rounds,
+        off: are honest for this many rounds, and repeat this.
         stagger: Whether they take turns, instead of attacking in the same rounds.
 
     **Source**: ``deviation``: arXiv 1902.06156; ``reverse``: arXiv 1903.03936; ``rollback``: arXiv 2203.08669; attacks

@@ -65,7 +65,7 @@ def run_experiment(
     progress. The same call continues with the missing trials.
 
     **Raises** UsageError if a simulation is invalid, ``directory`` contains other files, or a worker has another
-    version of FLoBC. Without an executor, **raises** DataError if a data set is missing.
+    FLoBC version. Without an executor, **raises** DataError if a data set is missing.
     """
     options = options or RunOptions()
     observer = observer or TrialObserver()

@@ -77,7 +77,7 @@ def run_on_executor(
 ) -> Generator[EndedTrial, None, None]:
     """Submit all trials, and yield each when it ends. Closing the generator cancels those that have not started.
 
-    **Raises** UsageError if a worker has another version of FLoBC.
+    **Raises** UsageError if a worker has another FLoBC version.
     """
     futures: dict[Future[EndedTrial], Trial] = {}
     try:

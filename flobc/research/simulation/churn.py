@@ -25,7 +25,7 @@ def plan_churn(
 
     The function ``start`` must ignore nodes that already run. The function ``end`` must ignore nodes that are stopped.
     It is called with True for a node that leaves, and with False for one that crashes.
-    ``change_members`` is called with True for a node that joins, and with False for one that is to be removed.
+    ``change_members`` is called with True for a node that joins, and with False for one that must be removed.
     """
 
     def plan_crash(index: int, rate: RateScenario, node: Node, turn: int) -> None:

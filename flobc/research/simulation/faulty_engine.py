@@ -101,7 +101,7 @@ class FaultyEngine(SimulationEngine):
                 self._validators[index] = self._build_virtual(index)
 
     def _change_members(self, node: Node, is_member: bool) -> None:
-        """Let the validators' operators agree that a node is to be a member, or no longer."""
+        """Let the validators' operators agree that a node joins or leaves."""
         if node.role == "validator":
             self._wanted = self._wanted | {node.index} if is_member else self._wanted - {node.index}
         elif not is_member:

@@ -180,7 +180,7 @@ def explain_stop(state: ChainState) -> str:
     if state.scoring is not None:
         return (
             f"The chain stopped at height {state.height}: {len(state.scoring.current.measurements)} of {validators} "
-            f"validators assessed the round's model, but {quorum} must and then go on; start the missing validators."
+            f"validators assessed the round's model, but {quorum} must and then continue; start the missing validators."
         )
     voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
     if len(voters) >= quorum and state.params.secure_aggregation:

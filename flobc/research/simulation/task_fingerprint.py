@@ -58,7 +58,7 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
     if unmatched := sorted(before.keys() ^ now.keys()):
         logger.warning(
             "The task %s has changed since the run in %s began: %s was measured only then or only now. Earlier rounds "
-            "keep their figures, and blocks their metric; for new ones, choose another directory.",
+            "keep their metrics, and blocks their metric; for new ones, choose another directory.",
             prepared.task.name,
             root,
             unmatched[0],

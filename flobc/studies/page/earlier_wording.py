@@ -1,6 +1,6 @@
 """How earlier releases worded the results page and its tables, so that their folders still verify (RESULTS-13).
 
-Nobody signs a page. It is valid only if it equals, byte for byte, the page that follows from the signed reports. For
+A page is not signed. It is valid only if it equals, byte for byte, the page that follows from the signed reports. For
 a folder of an earlier format, the verifier therefore changes its own page back. So a forger who claims an earlier
 format gains nothing but that format's true wording.
 """

@@ -18,14 +18,14 @@ from flobc.studies.results.summary import CHANCE, Line, PerformanceSummary, Stra
 from flobc.studies.results.tables import capitalise, count_measured, list_points
 
 MOST_PANELS = 12
-"""So many calibration plots fill a printed page."""
+"""This many calibration plots fill a printed page."""
 _BLUE = "#1f4e79"
 _GREY = "#5c6570"
 _WIDTH = 516
 """The width of a journal's page, 182 mm."""
 _FONT_SIZE = 8.5
 _CHARACTER = 5.5
-"""The mean width of a figure's characters in a wide font, which a reader's browser may substitute."""
+"""The mean width of a number's characters in a wide font, which a reader's browser may substitute."""
 _TICK = 3
 _ROW = 16
 _AXIS = 36
@@ -51,7 +51,7 @@ _AXES = {
 
 
 def draw_plots(summary: PerformanceSummary) -> dict[str, bytes]:
-    """Return the plots that the figures allow, by name. Some site must have measured the model."""
+    """Return the plots that the statistics allow, by name. Some site must have measured the model."""
     plots = {"forest": _Forest(summary).draw()}
     if lines := [line for stratum in summary.strata for line in stratum.sites if list_points(line)]:
         plots["calibration"] = _draw_calibration(summary, lines[:MOST_PANELS])
@@ -64,7 +64,7 @@ def _shorten(text: str, longest: int, kept_end: int = 0) -> str:
 
 
 def _shorten_name(line: Line) -> str:
-    """Keep both ends, because the names of sites often begin alike."""
+    """Keep both ends, because the names of sites often begin in the same way."""
     return _shorten(line.name, _LONGEST_LABEL, _LONGEST_LABEL // 2)
 
 

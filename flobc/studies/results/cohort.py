@@ -31,7 +31,7 @@ from flobc.studies.results.figures import (
 _DIGITS = 3
 """Significant digits of a standard deviation, as in "54.3 (12.1)". The mean gets as many decimals."""
 _MOST_DECIMALS = 45
-"""The smallest float32 has so many."""
+"""The smallest float32 has this many."""
 _ONE_DOMINATES = 0.5
 _FEW_DOMINATE = 0.9
 """The usual dominance rule: the share of a sum of squares that one patient, or the outermost few, may have."""

@@ -1,4 +1,4 @@
-"""Decide which of a site's figures may leave it (RESULTS-3 to RESULTS-7).
+"""Decide which of a site's statistics may leave it (RESULTS-3 to RESULTS-7).
 
 **Theory of operation.** The site itself runs :func:`release` on what the sandbox has measured. A count from 1 to
 ``min_patients - 1`` is *few*, and is hidden. Further counts are hidden until no total gives it away. Metrics depend on
@@ -21,13 +21,13 @@ UNNAMED_OUTCOME = "outcome"
 
 
 def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigures:
-    """Return the part of exact figures that may leave the site.
+    """Return the part of exact statistics that may leave the site.
 
     ``schema`` is the study's ``schema.json``. Without one, no column is described, and classes are numbered.
-    **Raises** DataError if the schema is malformed, or the figures were measured for a lower threshold.
+    **Raises** DataError if the schema is malformed, or the statistics were measured for a lower threshold.
     """
     if figures.min_patients < min_patients:
-        raise DataError(f"The figures protect groups of {figures.min_patients} patients, not of {min_patients}.")
+        raise DataError(f"The statistics protect groups of {figures.min_patients} patients, not of {min_patients}.")
     encoding = _read_schema(schema)
     flow = _release_flow(figures.flow, min_patients)
     outcome = None
@@ -49,7 +49,7 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
 
 
 def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]:
-    """Hide the cells with few patients, and so many others that the public total says nothing about them (RESULTS-4).
+    """Hide the cells with few patients, and enough others that the public total says nothing about them (RESULTS-4).
 
     Others are hidden from the last one on, because a choice by size would bound them. Their sum must leave room for
     every few cell to be as large as it can. Then all values of the few cells give the same result.

@@ -1,6 +1,6 @@
-"""The figures that one site reports, in fixed, bounded and finite fields (RESULTS-2).
+"""The statistics that one site reports, in fixed, bounded and finite fields (RESULTS-2).
 
-All counts are of patients, and None stands for a hidden one. Another site may have written the figures, so every
+All counts are of patients, and None stands for a hidden one. Another site may have written the statistics, so every
 assumption of the results page is checked here.
 """
 
@@ -18,7 +18,7 @@ MOST_COLUMNS = 200
 MOST_CELLS = 1200
 MOST_CLASSES = 100
 _MOST_BYTES = 600_000
-"""Figures at all the limits above stay below this size, which fits into one record of Kafka."""
+"""Statistics at all the limits above stay below this size, which fits into one Kafka record."""
 MOST_GROUPS = 10
 """Calibration plots usually show tenths."""
 LARGEST = 1e40
@@ -50,7 +50,10 @@ _RANGES: dict[MetricName, tuple[float, float]] = {
 
 
 def shorten_name(text: str) -> str:
-    """Return a name that fits into figures. If it must be changed, a checksum keeps it apart from similar names."""
+    """Return a name that fits into the statistics.
+
+    If it must be changed, a checksum keeps it apart from similar names.
+    """
     if len(text) <= LONGEST_NAME and text.isprintable():
         return text
     checksum = f"… {zlib.crc32(text.encode(errors='replace')):08x}"
@@ -216,10 +219,10 @@ class SiteFigures(_Fields):
 
 
 def parse_figures(text: str | bytes) -> SiteFigures:
-    """Return the figures that ``model_dump_json`` wrote. **Raises** DataError, which quotes nothing of the text."""
+    """Return the statistics that ``model_dump_json`` wrote. **Raises** DataError, which quotes nothing of the text."""
     if len(text) > _MOST_BYTES:
-        raise DataError(f"The figures have {len(text)} bytes, but at most {_MOST_BYTES} are allowed.")
+        raise DataError(f"The statistics have {len(text)} bytes, but at most {_MOST_BYTES} are allowed.")
     try:
         return SiteFigures.model_validate_json(text)
     except ValidationError as error:
-        raise DataError(f"The figures are malformed ({error.errors()[0]['msg']}).") from None
+        raise DataError(f"The statistics are malformed ({error.errors()[0]['msg']}).") from None

@@ -1,4 +1,4 @@
-"""Measure a site's figures. Their counts are exact, so they must pass ``disclosure.release``."""
+"""Measure a site's statistics. Their counts are exact, so they must pass ``disclosure.release``."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from flobc.studies.results.figures import Characteristic, Performance, Rows, Sit
 _CHEAP_WEIGHTS = 20_000
 """The default model of a table with up to some hundred inputs has fewer, and trains alone in seconds."""
 _USUAL_METRICS = ("accuracy", "roc_auc", "r2", "concordance_index")
-"""The figures of the outcome's kind supersede a chain's metric with one of these names."""
+"""The metrics of the outcome's kind supersede a chain's metric with one of these names."""
 
 Origin = TableRows | tuple[Indices, ...]
 """Whose the examples are: their table, or the persons of each part. If it is empty, each example is a person."""
@@ -71,7 +71,7 @@ def is_cheap_alone(model: ModelSpec) -> bool:
 
 
 def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteFigures:
-    """Return the flow and table 1 of a data set without code. This loads no model. **Raises** DataError."""
+    """Return the flow and table 1 of a no-code study's data set. This loads no model. **Raises** DataError."""
     data_options = replace(build_data_options(options, directory), is_partial=True)
     data = load_own(resolve(options.path, directory), data_options)
     return SiteData(data.splits, data.encoding, data.rows or data.persons).describe("all", min_patients)
@@ -94,7 +94,7 @@ def measure_site(
 
 
 def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
-    """Return the encoding and the origin of the data of a task without code. For other tasks, both are empty."""
+    """Return the encoding and the origin of the data of a no-code task. For other tasks, both are empty."""
     if not isinstance(task, _TaskWithoutCode):
         return {}, ()
     return task.get_encoding(), task.get_persons() if isinstance(task, _TaskWithPersons) else task.read_rows() or ()

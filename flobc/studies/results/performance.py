@@ -59,7 +59,7 @@ class _Calibration:
     statistics: Statistics
 
 
-@np.errstate(all="ignore")  # figures that are not finite are left out
+@np.errstate(all="ignore")  # metrics that are not finite are left out
 def measure_outcomes(
     outcomes: Outcomes, persons: Indices, min_patients: int, alone: Outcomes | None = None
 ) -> Performance | Withheld:

@@ -112,7 +112,7 @@ def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:
     shares = variances / variances.sum() if variances.any() else weights
     degrees = 1 / (shares**2 / [each.degrees for each in estimates]).sum()
     value = float(np.clip(math.fsum(weights * values), values.min(), values.max()))
-    # The bounds of a site's figures need not hold for a sum.
+    # The bounds of a site's statistics need not hold for a sum.
     return Estimate.model_construct(value=value, error=math.sqrt(variances.sum()), degrees=max(1, round(degrees)))
 
 

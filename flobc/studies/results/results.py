@@ -17,11 +17,11 @@ class SiteResult:
     Attributes:
         name: The site's name.
         figures: What it has released, or None.
-        gap: Why there are no figures, such as ``withdrew``.
+        gap: Why there are no statistics, such as ``withdrew``.
         is_external: Whether the site did not train the model that it measured.
         may_have_trained: Whether the measured rows may have trained the model. The site is then not pooled.
         remarks: Clauses such as ``absent in 3 of 10 rounds``.
-        signer: The key that signed the figures, or empty.
+        signer: The key that signed the statistics, or empty.
     """
 
     name: str

@@ -40,7 +40,7 @@ _PLAIN = (1e-6, 1e9)
 
 
 def show_numbers(*values: float) -> list[str]:
-    """Return numbers with three decimals, or with so many that the largest has two significant digits."""
+    """Return numbers with three decimals, or with enough that the largest has two significant digits."""
     largest = max(map(abs, values)) or 1.0
     style = f"z.{max(3, 1 - math.floor(math.log10(largest)))}f" if _PLAIN[0] <= largest < _PLAIN[1] else "z.3g"
     return [format(value, style) for value in values]
@@ -223,7 +223,7 @@ class PerformanceSummary:
         kinds = (("Sites that trained", "that trained the model"), external, ("Rows that may have trained it", ""))
         lines: list[list[Line]] = [[], [], []]
         for site in self.results.sites:
-            # A site without figures may be marked neither way, although no site of such a study trains.
+            # A site without statistics may be marked neither way, although no site of such a study trains.
             is_external = site.is_external or (site.figures is None and self.results.kind != "training")
             lines[2 if site.may_have_trained else is_external].append(self._build_line(site))
         return [Stratum(*kind, tuple(sites)) for kind, sites in zip(kinds, lines, strict=True) if sites]

@@ -225,7 +225,7 @@ def _merge_moments(parts: Sequence[tuple[float, Moments]]) -> Moments:
     mean = math.fsum(count * each.mean for count, each in parts) / total
     squares = math.fsum((count - 1) * each.deviation**2 + count * (each.mean - mean) ** 2 for count, each in parts)
     decimals = min(each.decimals for _, each in parts)
-    return Moments.model_construct(  # the bounds of a site's figures need not hold for a sum
+    return Moments.model_construct(  # the bounds of a site's statistics need not hold for a sum
         mean=round(mean, decimals),
         deviation=round(math.sqrt(squares / (total - 1)), decimals),
         decimals=decimals,

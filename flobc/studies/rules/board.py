@@ -1,6 +1,6 @@
 """The board's state, as a pure function of its records (STUDY-7).
 
-Whoever runs the board can drop, repeat and reorder records, differently for each reader. So the board only tells a site
+The board's operator can drop, repeat and reorder records, differently for each reader. So the board only tells a site
 what there is to decide. What protects the site is in its own state (``consent.py``).
 """
 
@@ -43,7 +43,7 @@ from flobc.study_proof.records import (
 )
 
 MAX_OPEN_PROPOSALS = 8
-"""So many proposals of one member may wait for answers. Their list still fits on a steward's screen."""
+"""This many proposals of one member may wait for answers. Their list still fits on a steward's screen."""
 
 Defect = Literal["oversized", "malformed", "forged", "replayed", "invalid", "unknown"]
 """Why a record has no effect. A member has signed an ``unknown`` one, whose kind only a later release can have."""

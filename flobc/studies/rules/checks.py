@@ -42,7 +42,7 @@ class Check(_Model):
         trained: The number of patients on which the site would train.
         validated: The number on which its validator would measure.
         sampled_classes: If the validator uses a sample, the patients of each class that occurs in it.
-        figures: The site's figures. There are none after an error, or if the task keeps its examples to itself.
+        figures: The site's statistics. There are none after an error, or if the task keeps its examples to itself.
     """
 
     findings: tuple[Finding, ...] = ()
@@ -71,7 +71,7 @@ def build_failure(sentence: str) -> Check:
 
 
 class SiteMeasurement(_Model):
-    """A site's exact figures of a study's model, or the ``failure`` that prevented them. It stays at the site.
+    """A site's exact statistics of a study's model, or the ``failure`` that prevented them. It stays at the site.
 
     ``Report`` has the meanings of the other fields.
     """

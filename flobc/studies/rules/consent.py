@@ -42,11 +42,11 @@ from flobc.study_proof.records import (
 )
 
 START_WITHIN_S = 24 * 3600
-"""An unused consent expires so long after the deadline. This outlasts a night in which a site is offline."""
+"""An unused consent expires this long after the deadline. This outlasts a night in which a site is offline."""
 MAX_STANDING_S = 14 * 24 * 3600
 """A steward decides about a later deadline, because a consent holds a slot until then."""
 SERVE_S = 24 * 3600
-"""So long after it has the model, a site still serves it to the others. This too outlasts a night."""
+"""This long after it has the model, a site still serves it to the others. This too outlasts a night."""
 
 Wait = Literal["steward", "check", "turn"]
 """What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
@@ -61,7 +61,7 @@ class Participation:
         updates: The updates that are charged to the data set: all rounds, until ``settle`` knows better.
         expires_s: When the consent expires if it is still unused, in seconds since 1970.
         consent: None if the site declined.
-        is_scored_on: Whether figures of the data set leave without noise: a validator's losses, or a report.
+        is_scored_on: Whether statistics of the data set leave without noise: a validator's losses, or a report.
         approved_code: The digests of code and schema, and the task's name, if a steward approved the study.
         proof: The Start for which the consent was used.
         end: The site's final status.
@@ -518,7 +518,7 @@ def _has_used(state: SiteState, study: BoardStudy | None) -> bool:
 
 def _end_forgotten(state: SiteState, item: Participation) -> SiteState:
     """Return the state in which a study has ended without returning any privacy."""
-    if item.is_exact:  # later checks cannot compare their patients with those whose figures it has published
+    if item.is_exact:  # later checks cannot compare their patients with those whose statistics it has published
         state = replace(state, pauses={**state.pauses, item.dataset: item.name})
     return _set(state, replace(item, end=Status(item.study, "withdrawn", "the site lost its state")))
 
@@ -635,7 +635,7 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
 
 
 def _is_start_agreed(board: Board, study: ProposedStudy, min_sites: int) -> bool:
-    """Return whether so many sites have reported the earlier model, because chosen weights can probe the data."""
+    """Return whether this many sites have reported the earlier model, because chosen weights can probe the data."""
     start = study.proposal.start
     earlier = board.find_study(start.study) if start else None
     reports = () if earlier is None else earlier.reports.values()

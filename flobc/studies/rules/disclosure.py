@@ -74,7 +74,7 @@ def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
 def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, trains: bool) -> Check:
     """Return a job's check with the findings about its numbers of patients.
 
-    ``earlier`` has the cohort of each study that has published figures of this data set.
+    ``earlier`` has the cohort of each study that has published statistics of this data set.
     """
     if check.error is not None:
         return check
@@ -128,12 +128,12 @@ def describe_misfit(finding: Finding) -> str:
 
 
 def is_current(figures: SiteFigures, dataset: DatasetPolicy) -> bool:
-    """Return whether figures were measured for the data set's present threshold, or a higher one."""
+    """Return whether statistics were measured for the data set's present threshold, or a higher one."""
     return figures.min_patients >= dataset.min_patients
 
 
 def release_figures(figures: SiteFigures, dataset: DatasetPolicy, proposal: Proposal) -> SiteFigures:
-    """Return the figures as a report would have them."""
+    """Return the statistics as a report would have them."""
     return release(figures, dataset.min_patients, proposal.schema)
 
 

@@ -23,9 +23,9 @@ from flobc.version import __version__
 HEARTBEAT_S = 10
 """A repeated nonce is up to two such intervals old, which leaves most of ``OFFLINE_S`` for delays."""
 OFFLINE_S = 60
-"""A site that is restarted, or waits for another leader of Kafka, is back within this time."""
+"""A site that is restarted, or waits for another Kafka leader, is back within this time."""
 _PAUSE_S = 3 * HEARTBEAT_S
-"""If this site has not heard its own heartbeat for so long, the silence of others proves nothing."""
+"""If this site has not heard its own heartbeat for this long, the silence of others proves nothing."""
 _NONCE_BYTES = 32
 
 

@@ -8,7 +8,7 @@ from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_count, show_size
 
 MAX_UPDATE_BYTES = 10**9
-"""A validator stores so much without its steward's approval. It is a tenth of a site's default volume."""
+"""A validator stores this much without its steward's approval. It is a tenth of a site's default volume."""
 UPDATES = "updates"
 """The private folder in a site's directory with the chains whose updates an auditor can read."""
 

@@ -30,7 +30,7 @@ class IgnoredReportError(DataError):
 
 @dataclass(frozen=True, order=True)
 class IgnoredReport:
-    """A report in the name of ``site`` that a reader of the board has ignored. Nobody signs this."""
+    """A report in the name of ``site`` that a reader of the board has ignored. It is not signed."""
 
     site: str
     defect: ReportDefect
@@ -65,7 +65,7 @@ class Outcome:
 
 
 def is_release(text: str) -> bool:
-    """Return whether another site's text can be shown as its release of FLoBC."""
+    """Return whether another site's text can be shown as its FLoBC release."""
     return text.isprintable() and len(text) <= _MAX_SOFTWARE
 
 

@@ -16,7 +16,7 @@ from flobc.studies.site.overview import Overview
 _FAR = 2
 """A size is far from a count beyond this factor. It is wide, because data grows, and a new card needs approvals."""
 _LEAST_TRAINED = 0.5
-"""The least share of its examples on which a site is expected to train. A study without code trains on 60 %."""
+"""The least share of its examples on which a site is expected to train. A no-code study trains on 60 %."""
 
 
 def round_size(count: int) -> int:

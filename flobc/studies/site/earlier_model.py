@@ -83,7 +83,7 @@ def start_from(proposal: Proposal, origin: Origin) -> Proposal:
     if proposal.genesis.model != origin.genesis.model:
         raise UsageError(
             "The earlier model has other tensors, or reads its data otherwise, than the study's; use the task and the "
-            "version of FLoBC with which it was trained."
+            "FLoBC version with which it was trained."
         )
     fits = origin.vector and len(encode(proposal)) + len(origin.vector) + _RECORD_BYTES <= MAX_RECORD_BYTES
     if fits:

@@ -164,7 +164,7 @@ class Overview(_Model):
     """What a site knows.
 
     Attributes:
-        release: The site's release of FLoBC. Commands of another release may be unable to read the rest.
+        release: The site's FLoBC release. Commands of another release may be unable to read the rest.
         time_s: When the site wrote this, in seconds since 1970, or 0 after it has stopped.
         has_board: Whether the site has read the board to its end.
         members: Who is online, by name.

@@ -59,7 +59,7 @@ class Sample:
 
     @property
     def path(self) -> Path | None:
-        """The data that describes a task without code."""
+        """The data that describes a no-code task."""
         return self.examples or self.own
 
 
@@ -108,7 +108,7 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
     """
     if task.has_chats:
         counted = f"each {task.group_by!r}" if task.group_by else "a chat"
-        logger.warning("In the figures of each site, %s counts as one person.", counted)
+        logger.warning("In the statistics of each site, %s counts as one person.", counted)
         return b""
     if sample.schema is not None:
         return _format(_read_given(sample.schema, task, sample, is_private=is_private))
@@ -128,11 +128,12 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
 def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
     """Return the schema of a model from outside the federation. It cannot be changed, because the weights need it.
 
-    **Raises** UsageError if it has the site's own exact figures, or anything that is rare at the site.
+    **Raises** UsageError if it has the site's own exact statistics, or anything that is rare at the site.
     """
     if _is_own(encoding, sample):
         raise UsageError(
-            "The earlier model has exact figures of the site's data, which all members would see; train it in a study."
+            "The earlier model has exact statistics of the site's data, which all members would see; "
+            "train it in a study."
         )
     if not sample.is_schema_public:
         common = None
@@ -170,7 +171,8 @@ def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) 
         return _protect(schema, sample.own, task, sample)
     if is_own:
         raise UsageError(
-            f"{path.name} has exact figures of the site's data, which no privacy budget covers; give {_PUBLIC_SCHEMA}."
+            f"{path.name} has exact statistics of the site's data, which no privacy budget covers; "
+            f"give {_PUBLIC_SCHEMA}."
         )
     raise UsageError(
         f"All members would see {path.name} as it is, and a schema of private rows can reveal single persons; add "

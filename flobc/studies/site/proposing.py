@@ -69,7 +69,7 @@ def build_proposal(
     sample: Sample,
     origin: Origin | None = None,
 ) -> Proposal:
-    """Return the proposal of a task's name, or of a task without code. ``given`` are the researcher's parameters.
+    """Return the proposal of a task's name, or of a no-code task. ``given`` are the researcher's parameters.
 
     ``origin`` is the model from which the study starts.
 

@@ -42,7 +42,7 @@ from flobc.study_proof.records import Proposal
 from flobc.text.formatting import show_count, show_size, show_text
 
 SHORT_DIGITS = 32
-"""People give at least so many digits of a digest. With fewer, a proposer could find two studies that share them."""
+"""People give at least this many digits of a digest. With fewer, a proposer could find two studies that share them."""
 _LAST_DEADLINE_S = 253_402_300_799
 """The end of the year 9999, where Python's dates end."""
 _KINDS = {
@@ -402,7 +402,7 @@ def _show_report(review: Review) -> str:
     # A budget can be newer than the report.
     has_reported = review.overview.name in review.view.reported
     if dataset is not None and dataset.budget is not None and not (has_reported and dataset.spent is None):
-        return "has no figures, because the data set has a privacy budget"
+        return "has no statistics, because the data set has a privacy budget"
     results = "" if review.view.kind == "description" else ", and how well the model does here"
     hidden = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""
     return f"counts of patients and table 1{results}, for {_name_everyone(review)}.{hidden}"

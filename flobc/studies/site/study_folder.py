@@ -206,7 +206,7 @@ class StudyFolder:
         try:
             return SiteMeasurement.model_validate_json(read_regular(self.work / MEASUREMENT, MAX_FIGURES_BYTES) or b"")
         except (DataError, OSError, ValidationError):
-            return SiteMeasurement(failure="The file with the site's figures is missing, damaged or too large.")
+            return SiteMeasurement(failure="The file with the site's statistics is missing, damaged or too large.")
 
     def take_result(self, study: StartedStudy, out: Path) -> bytes:
         """Copy the model and the chain to ``out``, and return the model's digest. **Raises** like ``verify_result``."""

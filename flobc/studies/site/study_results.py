@@ -86,7 +86,7 @@ def _ignore_others(outcome: Outcome, model: bytes | None) -> Outcome:
 
 
 def build_results(delivery: Delivery) -> Results:
-    """Return the results of one study. Each invited site has its figures, or a gap with the reason."""
+    """Return the results of one study. Each invited site has its statistics, or a gap with the reason."""
     proposal = delivery.outcome.study.proposed.proposal
     return Results(
         title=proposal.name,

@@ -2,7 +2,7 @@
 
 Theory of operation: a ledger stores a checkpoint every few blocks. If it keeps only the newest blocks, the oldest
 checkpoint marks the beginning. Blocks and states below it are deleted from the store, and the records before it from
-the log. Each step is idempotent, and several ledgers may take it at the same time. Whoever reads the log from its
+the log. Each step is idempotent, and several ledgers may take it at the same time. A node that reads the log from its
 beginning starts from that checkpoint.
 """
 
@@ -29,7 +29,7 @@ MIN_AGE_S = 60.0
 """A ledger deletes no block or record that is younger.
 
 Validators save a checkpoint every ten seconds. If all of them restart at once, the log must still contain the records
-after these checkpoints. A master of Redis that a failover has replaced accepts writes for about ten seconds, so this
+after these checkpoints. A Redis master that a failover has replaced accepts writes for about ten seconds, so this
 age also keeps the records from which a ledger writes them again.
 """
 
@@ -189,7 +189,7 @@ class Pruner:
 
 
 READERS_MARGIN = 2
-"""How many of the oldest checkpoints readers do not get, because they may be deleted while somebody reads."""
+"""How many of the oldest checkpoints readers do not get, because they may be deleted while a client reads."""
 
 
 def get_readers_checkpoint(stores: LedgerStores) -> Checkpoint | None:

@@ -263,7 +263,7 @@ def watch_redis(redis: RedisClient, loop: EventLoop) -> None:
 
 
 def note_info(meter: Meter, info: dict[str, Any], evicted: list[int]) -> None:
-    """Set metrics from ``info``, the answer of Redis to INFO. ``evicted`` contains the last count of evicted keys."""
+    """Set metrics from ``info``, Redis's answer to INFO. ``evicted`` contains the last count of evicted keys."""
     meter.set("flobc_redis_up", 1)
     meter.set("flobc_redis_clients", int(info.get("connected_clients", 0)))
     kept = all(info.get(name, "ok") == "ok" for name in ("aof_last_write_status", "rdb_last_bgsave_status"))

@@ -1,8 +1,8 @@
 """Tries a study on the site's data, and measures its model. This runs inside a sandbox or pod, without a network.
 
 As a program, it is the check before a consent (STUDY-18). For a study without training, the check already has all
-figures. After a training, the supervisor measures with the same class. All that is found here is exact, and may quote
-the data; the site decides what of it leaves.
+statistics. After a training, the supervisor measures with the same class. All that is found here is exact, and may
+quote the data; the site decides what of it leaves.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Job:
         os.chdir(given / CODE)
 
     def find_data(self, part: str) -> Path:
-        """Return a data directory. A task without code names the data set, and any other gets its folder."""
+        """Return a data directory. A no-code task names the data set, and any other gets its folder."""
         return self._data / part if self._options else self._data / part / self._proposal.dataset
 
     def hash_data(self) -> str:
@@ -101,7 +101,7 @@ class Job:
         return self._open_task(TRAIN, "trainer")
 
     def measure(self, vector: Vector | None) -> SiteFigures | None:
-        """Return the site's exact figures of a model, or of its data alone; None if the task shows no examples.
+        """Return the site's exact statistics of a model, or of its data alone; None if the task shows no examples.
 
         **Shapes**: (D,).
         """

@@ -32,10 +32,10 @@ from flobc.study_proof.records import Consent, Status
 from flobc_site.jobs import JOB_PREFIX, plan_job
 
 MAX_STARTS = 4
-"""A study fails here after so many starts without a new block. One more may be lost to a port that was just taken."""
+"""A study fails here after this many starts without a new block. One more may be lost to a port that was just taken."""
 RESTART_S = 3
 COMPARE_S = 60
-"""So often, a study whose data has changed looks whether it is restored. Each look reads all of the data."""
+"""This often, a study whose data has changed looks whether it is restored. Each look reads all of the data."""
 DEPARTED_S = 30
 """After too many sites have left, the ledger has this long to get blocks that were certified before."""
 SILENT_S = 14 * 24 * 3600
@@ -206,10 +206,10 @@ class StudyNodes:
                 return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)
             run.progress = run.progress.model_copy(update={"height": proposed.proposal.rounds, "problems": ()})
             measured = run.folder.read_measurement()
-            run.failure = f"The site's report has no figures: {measured.failure}" if measured.failure else None
+            run.failure = f"The site's report has no statistics: {measured.failure}" if measured.failure else None
             dataset = policy.datasets.get(item.dataset)
             if dataset and measured.figures and not is_current(measured.figures, dataset):
-                run.failure = "The site's report has no figures, because min_patients was raised during the study."
+                run.failure = "The site's report has no statistics, because min_patients was raised during the study."
             is_keeping = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
             if is_keeping and not run.folder.take_updates(self._directory.root / get_updates_path(proposed.proposal)):
                 run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()

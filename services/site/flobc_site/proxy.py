@@ -83,7 +83,7 @@ class SiteProxy:
         self._refusals: dict[tuple[str, str], tuple[str, float]] = {}  # by subject and predicate: address and time
 
     def admit(self, assignment: Assignment, address: str) -> dict[str, str]:
-        """See ``Proxy``."""
+        """Let an assignment use the proxy, and return the environment variables for that."""
         self.dismiss(assignment.name)
         self._get_kafka()  # so that an error reaches the caller, and not a thread
         login = f"study:{secrets.token_hex(16)}"
@@ -95,12 +95,12 @@ class SiteProxy:
         return {"FLOBC_HTTP_PROXY": url, **usual, **{name.upper(): value for name, value in usual.items()}}
 
     def dismiss(self, name: str) -> None:
-        """See ``Proxy``."""
+        """End an assignment's access to the proxy."""
         if client := self._clients.pop(name, None):
             client.tunnels.close()
 
     def list_refusals(self) -> list[str]:
-        """See ``Proxy``."""
+        """Return the connections that were refused."""
         with self._reporting:
             hosts = self._load_hosts() if self._refusals else ()
             self._refusals = {
@@ -233,7 +233,7 @@ def _answer(connection: socket.socket, status: str, *headers: str) -> None:
 
 
 def _normalize(address: str) -> str:
-    """Return ``host:port`` in small letters, with brackets only around an address of IPv6."""
+    """Return ``host:port`` in small letters, with brackets only around an IPv6 address."""
     host, _, port = address.strip().lower().rpartition(":")
     host = host.strip("[]")
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

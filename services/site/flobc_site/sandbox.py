@@ -1,4 +1,4 @@
-"""Runs studies on the site's own machine, each in a sandbox of bubblewrap (`flobc docs sites` has its limits).
+"""Runs studies on the site's own machine, each in a bubblewrap sandbox (`flobc docs sites` has its limits).
 
 A study sees the system's programs, Python with its packages, its own folder, and one data set. It has its own list of
 processes and almost no variables. It also has its own network, which ``sandbox_network.py`` connects with the site.
@@ -113,15 +113,15 @@ class LocalRunner:
         self._inherited = [] if has_sandbox else list(directory.studies.glob("*"))
 
     def is_isolating(self) -> bool:
-        """See ``Runner``."""
+        """Return whether studies run in a sandbox."""
         return self.sandbox_problem is None
 
     def describe_missing(self, path: str) -> str | None:
-        """See ``Runner``."""
+        """Return why a path cannot be used, or None if it can."""
         return None if os.access(self._resolve(path), os.R_OK) else f"{self._resolve(path)} is missing or unreadable"
 
     def list_started(self) -> Mapping[str, str | None]:
-        """See ``Runner``."""
+        """Return the studies that may still have a process, each with the reason why it is stuck, or None."""
         while self._inherited:
             _kill_nodes(StudyFolder(self._inherited.pop()))
         for name, started in list(self._started.items()):
@@ -138,7 +138,7 @@ class LocalRunner:
         return dict.fromkeys(self._started)
 
     def start(self, assignment: Assignment) -> None:
-        """See ``Runner``."""
+        """Start an assignment's process."""
         policy = self._directory.load_policy()
         folder = StudyFolder(assignment.folder)
         is_sandboxed = policy.sandbox != "none" and self.is_isolating()
@@ -175,7 +175,7 @@ class LocalRunner:
             )
 
     def stop(self, name: str) -> None:
-        """See ``Runner``. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
+        """Stop an assignment. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
         started = self._started[name]
         if started.kill_at_s is None and started.process.stdin is not None:
             started.kill_at_s = time.monotonic() + _STOP_S
@@ -184,7 +184,7 @@ class LocalRunner:
             started.process.kill()
 
     def list_refusals(self) -> Sequence[str]:
-        """See ``Runner``."""
+        """Return the connections that were refused."""
         return self._proxy.list_refusals()
 
     @cached_property

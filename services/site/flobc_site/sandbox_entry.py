@@ -1,7 +1,7 @@
 """The first program in a sandbox: ``sandbox_entry.py CHANNEL PORTS COMMAND...``. See ``sandbox_network.py``.
 
 It sends the site the counters of the sandbox's network and a listener for each port, and becomes the command. A fork
-stays, and sends a new socket for each byte from the site. It imports nothing of FLoBC, so that it starts fast.
+stays, and sends a new socket for each byte from the site. It imports nothing from FLoBC, so that it starts fast.
 """
 
 import os

@@ -68,7 +68,7 @@ class SandboxNetwork:
         threading.Thread(target=self._enter, args=(nearby,), name="flobc-sandbox", daemon=True).start()
 
     def report_unrouted(self) -> None:
-        """Report new attempts to reach an address of IPv4 directly. The kernel counts them, without the address."""
+        """Report new attempts to reach an IPv4 address directly. The kernel counts them, without the address."""
         if self._counters is None:
             return
         names, values, *_ = map(bytes.split, os.pread(self._counters, _COUNTERS_BYTES, 0).splitlines())

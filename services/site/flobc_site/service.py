@@ -238,7 +238,7 @@ class SiteService:
         return replace(site, checks=self._jobs.list_checks(site.policy, self._state))
 
     def _report_checks(self, site: Site, now_s: int) -> None:
-        """End the started studies without training, whose checks have all figures."""
+        """End the started studies without training, whose checks have all statistics."""
         for item in self._state.participations:
             check = site.checks.get(item.study)
             if item.proof is None or item.end or item.has_chain or self._has_other_data(site, item):
@@ -624,4 +624,4 @@ def run_site(
             link.stop()
             presence.stop()
     if not signals:
-        raise FlobcError("A reader of Kafka has died, so the site ends; start it again.")
+        raise FlobcError("A Kafka reader has died, so the site ends; start it again.")

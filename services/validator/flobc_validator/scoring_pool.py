@@ -65,7 +65,7 @@ BATCH_SIZE = 8
 Larger batches would delay votes, and other validators wait for them.
 """
 CHECKED_NUMBERS = 1 << 22
-"""Unless updates are scored alone, a job only checks them. It then takes more, up to so many numbers together.
+"""Unless updates are scored alone, a job only checks them. It then takes more, up to this many numbers together.
 
 Passing a job to a worker costs as much as checking several small updates.
 """

@@ -71,7 +71,7 @@ from flobc_validator.trigger_monitor import TriggerMonitor
 
 STOP_S = 2.0
 FEWEST_STEPS = 4
-"""A validator keeps as many steps as are no larger than a model, but at least so many."""
+"""A validator keeps as many steps as are no larger than a model, but at least this many."""
 
 logger = logging.getLogger(__name__)
 

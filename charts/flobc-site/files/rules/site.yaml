@@ -11,7 +11,7 @@ groups:
           description: "A site that is down answers no proposal, and its studies lack it."
           runbook: flobc docs SiteDown
       - alert: SiteProblems
-        # A short outage of Kafka ends by itself.
+        # A short Kafka outage ends by itself.
         expr: flobc_site_problems > 0
         for: 5m
         labels: {severity: warning}

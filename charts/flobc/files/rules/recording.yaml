@@ -1,4 +1,4 @@
-# What boards and alerts ask for often. Validators and ledgers count the same chain: their maximum is the chain's.
+# What dashboards and alerts ask for often. Validators and ledgers count the same chain: their maximum is the chain's.
 groups:
   - name: flobc-recording
     rules:

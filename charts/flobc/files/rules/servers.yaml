@@ -23,7 +23,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Ledger {{ $labels.instance }} cannot record blocks."
-          description: "Redis does not take them, or no validator gives the newest model. The chain goes on; trainers do not see it."
+          description: "Redis does not take them, or no validator gives the newest model. The chain continues; trainers do not see it."
           runbook: flobc docs LedgerWriteErrors
       - alert: RedisDown
         expr: max by (namespace, release) (flobc_redis_up) == 0
@@ -31,7 +31,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No ledger reaches Redis."
-          description: "Blocks wait to be recorded and nobody can read the chain."
+          description: "Blocks wait to be recorded and no client can read the chain."
           runbook: flobc docs RedisDown
       - alert: RedisEvicting
         expr: max by (namespace, release) (increase(flobc_redis_evicted_keys_total[10m])) > 0
@@ -46,7 +46,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Redis cannot write to its disk."
-          description: "A restart of Redis would lose the newest blocks."
+          description: "A Redis restart would lose the newest blocks."
           runbook: flobc docs RedisPersistenceFailing
       - alert: StoreFillsSoon
         expr: (flobc:store_days_left:min > 0) < 7

@@ -34,7 +34,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} {{ $labels.instance }} has started {{ $value }} times in half an hour."
-          description: "It ends again and again for a reason that a restart does not mend."
+          description: "It ends again and again for a reason that a restart does not fix."
           runbook: flobc docs ServiceRestarting
       - alert: CertificateExpiresSoon
         expr: (flobc_certificate_expiry_timestamp_seconds - time()) / 86400 < 14

@@ -45,10 +45,10 @@ SERVER_NODE = 1
 NODES = 1_000
 """Number of clients that a ServerApp sees before the number of trainers is known, to get its first model."""
 _PATIENCE_S = 5
-"""A ServerApp that asks for its clients again and again for so long waits for more of them."""
+"""A ServerApp that asks for its clients again and again for this long waits for more of them."""
 _FEW_QUESTIONS = 4
 _PLACES = 12
-"""The chain's hyperparameters have so many decimal places."""
+"""The chain's hyperparameters have this many decimal places."""
 _NEEDS = ("min_available_nodes", "min_train_nodes", "min_evaluate_nodes")
 _CLASSIC_NEEDS = ("min_available_clients", "min_fit_clients", "min_evaluate_clients")
 
@@ -150,7 +150,7 @@ class ServerPlan:
     weighted_by = ""
     """The metric by which a strategy for messages weighs the clients' models."""
     needed = 0
-    """How many clients the strategy waits for. It sees at least so many."""
+    """How many clients the strategy waits for. It sees at least this many."""
     optimizer: Mapping[str, str | float] = MappingProxyType({})
     """The parameters with which the chain's server optimiser computes what the strategy computes, if there are any."""
 

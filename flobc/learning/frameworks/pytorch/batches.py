@@ -37,7 +37,7 @@ _WIDER = {np.dtype(np.float64): np.float32, np.dtype(np.uint16): np.int32, np.dt
 """Replacements for dtypes that torch or most models cannot use."""
 
 EVALUATION_BATCH = 256
-"""With so many images, the widest activations of small models fit into the cache: twice as fast as 2048."""
+"""With this many images, the widest activations of small models fit into the cache: twice as fast as 2048."""
 LARGE_MODEL = 1 << 24
 """A model is large if it has this many numbers, frozen ones included."""
 _LARGE_EXAMPLE = 1 << 13
@@ -147,7 +147,7 @@ class Batch:
 
 
 def _move_outputs(outputs: Any, device: torch.device) -> Any:
-    """Move the tensors in plain containers. Models of transformers return their own classes on the inputs' device."""
+    """Move the tensors in plain containers. Models from transformers return their own classes on the inputs' device."""
     if type(outputs) is dict:
         return {name: _move_outputs(each, device) for name, each in outputs.items()}
     if type(outputs) in (list, tuple):
@@ -271,7 +271,7 @@ def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> T
 
 
 def split_for_evaluation(batch: Batch | LazyBatch, parameters: int, training_batch: int) -> Iterator[Batch]:
-    """Yield the examples in their order, in batches for a model with so many ``parameters``.
+    """Yield the examples in their order, in batches for a model with this many ``parameters``.
 
     The outputs of GPT-2 for 256 texts of 128 tokens would take 6.6 GB. So large models, models with many answers per
     example, and large examples get batches of ``training_batch`` examples.

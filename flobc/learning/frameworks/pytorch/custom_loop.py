@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
 """A training loop. It changes the weights of the module that it gets."""
 BuildTrainer = Callable[[Any, Any], Any]
-"""A function that gets a module and a dataset, and returns a ``Trainer`` of transformers."""
+"""A function that gets a module and a dataset, and returns a transformers ``Trainer``."""
 
 _REFERENCE_ROUNDS = 3
 """A warm-up from the rate 0 moves no weight in its first step or epoch, and gradient accumulation may add another."""

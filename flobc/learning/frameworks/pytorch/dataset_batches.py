@@ -46,11 +46,11 @@ from flobc.learning.task_api.task import DatasetExamples
 _Request = tuple[list[int], int | None]
 """The indices of a batch in the dataset, and its seed. With None, the transforms are fixed."""
 _READS = 6
-"""So many reads of an example miss a single random flip in one of 32 cases."""
+"""This many reads of an example miss a single random flip in one of 32 cases."""
 _CHECKED_EXAMPLES = 2048
 _CHECKED_INPUTS = 1 << 24
 _CHECKED_LABELS = 1 << 16
-"""The first check of labels ends after so many examples, or numbers in inputs or labels: about a second of reading."""
+"""The first label check ends after this many examples, or numbers in inputs or labels: about a second of reading."""
 
 
 @dataclass(frozen=True)
@@ -332,7 +332,7 @@ def _get_shapes(item: Any) -> tuple[Any, ...]:
 
 
 def _prepare(items: list[Any]) -> list[Any]:
-    """Return the items of MONAI and Hugging Face in a form that torch's default would not transpose."""
+    """Return MONAI and Hugging Face items in a form that torch's default would not transpose."""
     if isinstance(items[0], list) and all(isinstance(crop, Mapping) for crop in items[0]):
         items = [crop for item in items for crop in item]
     if not isinstance(items[0], Mapping):

@@ -132,7 +132,7 @@ class ExportMixin:
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
 
-        **Raises** UsageError if a model of transformers has other outputs after it was loaded from the folder, or if
+        **Raises** UsageError if a transformers model has other outputs after it was loaded from the folder, or if
         its tokenizer or adapter configuration is not the chain's.
         """
         module = self._restore_shared(vector, model)
@@ -348,7 +348,7 @@ def encode_module(module: nn.Module) -> bytes:
 def _save_other(module: nn.Module, directory: Path) -> None:
     """Write a module with its own ``save_pretrained``, or as ``model.safetensors``. An adapter needs both.
 
-    A model of Keras also becomes ``model.keras``.
+    A Keras model also becomes ``model.keras``.
     """
     if is_of_keras(module):
         cast(Any, module).save(directory / "model.keras")

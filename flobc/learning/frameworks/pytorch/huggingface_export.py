@@ -1,4 +1,4 @@
-"""Write a model of transformers or peft as a folder, and check that these libraries load it as the same model.
+"""Write a transformers or peft model as a folder, and check that these libraries load it as the same model.
 
 **Theory of operation.** A language model's adapter is written alone, and names its base. Other folders also hold the
 base, because it has the names of the classes, or exists nowhere else. Loading can give another model, for example if
@@ -38,7 +38,7 @@ from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Beha
 from flobc.learning.task_api.model_files import ADAPTER_CONFIG, compute_file_digest
 
 _CHANGING_BASE = ("pissa", "olora", "corda", "lora_ga")
-"""Initialisations of LoRA that subtract the first adapter from the base model."""
+"""LoRA initialisations that subtract the first adapter from the base model."""
 _BASE_FOLDER = "base"
 
 
@@ -69,7 +69,7 @@ def digest_files(module: Any, tokenizer: Any = None) -> tuple[tuple[str, bytes],
 def save_model(
     module: Any, directory: Path, tokenizer: Any = None, build_first: Callable[[], nn.Module] | None = None
 ) -> SavedModel:
-    """Write a model of transformers or peft, with the files of :func:`digest_files`.
+    """Write a transformers or peft model, with the files of :func:`digest_files`.
 
     ``build_first`` returns the untrained module. Adapters that change their base need it. **Raises** UsageError.
     """

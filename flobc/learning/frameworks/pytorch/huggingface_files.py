@@ -24,7 +24,7 @@ _used: ContextVar[list[Any]] = ContextVar("tokenizers")
 
 @explaining_missing_extras()
 def import_library(name: str) -> Any:
-    """Import a library of Hugging Face, which takes seconds. **Raises** MissingExtraError."""
+    """Import a Hugging Face library, which takes seconds. **Raises** MissingExtraError."""
     return importlib.import_module(name)
 
 
@@ -97,18 +97,18 @@ def load_image_processor(name: str, **options: Any) -> Any:
 
 
 def has_adapter(module: nn.Module) -> bool:
-    """Return whether a module is a model of peft."""
+    """Return whether a module is a peft model."""
     return "peft" in sys.modules and isinstance(module, sys.modules["peft"].PeftModel)
 
 
 def is_of_transformers(module: Any) -> bool:
-    """Return whether a module is a model of transformers, with or without an adapter."""
+    """Return whether a module is a transformers model, with or without an adapter."""
     base = module.get_base_model() if has_adapter(module) else module
     return "transformers" in sys.modules and isinstance(base, sys.modules["transformers"].PreTrainedModel)
 
 
 def build_probe_inputs(model: Any) -> Mapping[str, Tensor]:
-    """Return inputs for a model of transformers, for parties without data. **Raises** DataError for other inputs."""
+    """Return inputs for a transformers model, for parties without data. **Raises** DataError for other inputs."""
     generator = torch.Generator().manual_seed(0)
     config = model.config
     if model.main_input_name == "pixel_values":

@@ -1,4 +1,4 @@
-"""Train a model of Keras 3 with its ``fit``. Import this module only when Keras is in use."""
+"""Train a Keras 3 model with its ``fit``. Import this module only when Keras is in use."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class KerasLoop(LibraryLoop):
 
 
 def _build_optimizer(settings: TrainSettings) -> Any:
-    """Return the optimizer that the settings name. In Keras, all weight decay is that of AdamW."""
+    """Return the optimizer that the settings name. In Keras, all weight decay is AdamW's."""
     if settings.optimizer == OWN_OPTIMIZER:
         raise UsageError("The task states its own optimizer, but its Keras model has none; call its compile().")
     common = {"learning_rate": settings.learning_rate, "global_clipnorm": settings.clip_norm or None}
@@ -216,7 +216,7 @@ def _read_values(variables: list[Any]) -> list[Tensor]:
 
 
 def _is_numeric(value: object) -> bool:
-    """Return whether an attribute is state, like the ``best`` loss. Callbacks of Keras do not declare theirs."""
+    """Return whether an attribute is state, like the ``best`` loss. Keras callbacks do not declare theirs."""
     if isinstance(value, dict | list):
         return all(map(_is_numeric, value.values() if isinstance(value, dict) else value))
     return isinstance(value, Number | Tensor)

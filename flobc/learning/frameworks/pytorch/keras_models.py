@@ -1,4 +1,4 @@
-"""Give a model of Keras 3 the interface of a torch module.
+"""Give a Keras 3 model the interface of a torch module.
 
 With the torch backend, such a model is a module only in name. The names of its tensors count the layers of the whole
 process, and it ignores ``train()`` and ``eval()``. :class:`KerasModule` lists the same tensors under stable names.
@@ -25,7 +25,7 @@ _UNSTABLE = re.compile(r"_\d+|\.")
 
 
 class KerasModule(nn.Module):
-    """A built model of Keras. The tensor ``weights.N.NAME`` is number N of the model's ``weights``.
+    """A built Keras model. The tensor ``weights.N.NAME`` is number N of the model's ``weights``.
 
     **Raises** UsageError if the model is not built.
     """
@@ -86,16 +86,16 @@ def using_keras_device(device: torch.device) -> AbstractContextManager[object]:
 
 
 def is_of_keras(model: object) -> bool:
-    """Return whether this is a model or layer of Keras 3, without importing Keras."""
+    """Return whether this is a Keras 3 model or layer, without importing Keras."""
     return isinstance(model, getattr(sys.modules.get("keras"), "Layer", ()))
 
 
 def wrap_keras(module: nn.Module) -> nn.Module:
-    """Return a model of Keras as a ``KerasModule``, and any other module as it is. **Raises** UsageError."""
+    """Return a Keras model as a ``KerasModule``, and any other module as it is. **Raises** UsageError."""
     if is_of_keras(module):
         return KerasModule(module)
     if any(map(is_of_keras, module.modules())):
-        raise UsageError("The torch module contains layers of Keras; make it a keras.Model, which may contain both.")
+        raise UsageError("The torch module contains Keras layers; make it a keras.Model, which may contain both.")
     return module
 
 

@@ -1,4 +1,4 @@
-"""Recognise the losses of torch, MONAI and Keras, whose definitions say what a model's outputs and labels mean."""
+"""Recognise torch, MONAI and Keras losses, whose definitions say what a model's outputs and labels mean."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _TORCH: tuple[tuple[type[nn.Module], Measure, Answers], ...] = (
     (nn.HuberLoss, functional.huber_loss, "numbers"),
 )
 _OVERLAPS = ("DiceLoss", "GeneralizedDiceLoss", "TverskyLoss")
-"""Without an activation, these losses of MONAI take probabilities."""
+"""Without an activation, these MONAI losses take probabilities."""
 _LABELS_AT: dict[object, int | None] = {
     **dict.fromkeys([nn.GaussianNLLLoss, functional.gaussian_nll_loss], 1),
     **dict.fromkeys([nn.MarginRankingLoss, functional.margin_ranking_loss], 2),
@@ -164,7 +164,7 @@ def _recognise(given: Measure) -> GivenLoss:
 
 
 def _is_of_keras(loss: object) -> bool:
-    """Return whether this is a loss of Keras, which takes the labels first."""
+    """Return whether this is a Keras loss, which takes the labels first."""
     is_function = str(getattr(loss, "__module__", "")).startswith("keras.")
     return is_function or isinstance(loss, getattr(sys.modules.get("keras"), "Loss", ()))
 

@@ -79,7 +79,7 @@ def find_direction(metric: Any) -> bool | None:
 
 
 def pools_flags(metric: Any) -> bool:
-    """Return whether a library's metric treats all flags alike, so that their arrangement does not matter."""
+    """Return whether a library's metric treats all flags in the same way, so that their arrangement does not matter."""
     name = f"{find_origin(metric)} {_get_option(metric, 'task')} {metric!r}"
     return bool(re.search(r"binary|average='?micro", name))
 
@@ -122,7 +122,7 @@ def call_scikit_learn(metric: Any, predictions: Predictions) -> Any:
 
 
 def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]:
-    """Return the two arguments for a metric of torchmetrics or MONAI."""
+    """Return the two arguments for a torchmetrics or MONAI metric."""
     origin = find_origin(metric)
     if origin.startswith("monai."):
         return _build_monai_inputs(origin, predictions)
@@ -183,7 +183,7 @@ def _build_masks(predictions: Predictions) -> tuple[Tensor, Tensor]:
 
 
 def aggregate_monai(metric: Any) -> Any:
-    """Return the result of a metric of MONAI, with NaN where no example defines it. MONAI returns 0 there."""
+    """Return the result of a MONAI metric, with NaN where no example defines it. MONAI returns 0 there."""
     result = metric.aggregate()
     parts = result if isinstance(result, list) else [result]  # a confusion matrix gives several metrics
     values = torch.stack([torch.as_tensor(part[0] if isinstance(part, tuple) else part) for part in parts]).squeeze()

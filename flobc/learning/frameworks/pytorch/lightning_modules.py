@@ -36,7 +36,7 @@ _CHECKPOINT = "round.ckpt"
 
 
 def find_lightning(module: nn.Module) -> Any:
-    """Return the package of Lightning if this is one of its modules and has a ``training_step``, or else None."""
+    """Return the Lightning package if this is one of its modules and has a ``training_step``, or else None."""
     for package in filter(None, map(sys.modules.get, ("lightning.pytorch", "pytorch_lightning"))):
         base = package.LightningModule
         if isinstance(module, base) and type(module).training_step is not base.training_step:
@@ -45,7 +45,7 @@ def find_lightning(module: nn.Module) -> Any:
 
 
 def has_batch_hooks(module: nn.Module) -> bool:
-    """Return whether this is a module of Lightning that changes its batches."""
+    """Return whether this is a Lightning module that changes its batches."""
     lightning = find_lightning(module)
     return lightning is not None and any(
         getattr(type(module), name) is not getattr(lightning.LightningModule, name) for name in _BATCH_HOOKS
@@ -211,7 +211,7 @@ def _build_trainer(lightning: Any, device: torch.device, options: Mapping[str, A
         accelerator=device.type if device.type in ("cuda", "mps") else "cpu",
         devices=[device.index] if device.index else 1,
         strategy=_define_strategy(lightning)(device),
-        plugins=[environments.LightningEnvironment()],  # a job of Slurm is not this Trainer's
+        plugins=[environments.LightningEnvironment()],  # a Slurm job is not this Trainer's
         **{**_QUIET, "max_epochs": -1, **options},
     )
 

@@ -13,7 +13,7 @@ from flobc.learning.frameworks.pytorch.objectives import Objective
 from flobc.learning.frameworks.pytorch.predictions import Predictions, has_background_channel
 
 _LARGEST_SIDE = 256
-"""A panel of the report has about so many pixels."""
+"""A panel of the report has about this many pixels."""
 
 
 def build_mask_picture(objective: Objective, inputs: object, predictions: Predictions) -> npt.NDArray[np.uint8]:

@@ -24,7 +24,7 @@ from flobc.learning.frameworks.pytorch.predictions import Predictions, read_pred
 _KEEPS_MEANING = re.compile(r"View|Reshape|queeze|Select|Slice|Permute|Transpose|Clone|ToCopy|Clamp|Alias|Upsample")
 """After these operations of autograd, a probability is still a probability."""
 _PAIRED = 4
-"""So many examples show whether a function compares all pairs of them."""
+"""This many examples show whether a function compares all pairs of them."""
 _ROUNDING = 0.05
 """In bfloat16, probabilities add up to 1 only with this error."""
 _SIGNED = (

@@ -63,7 +63,7 @@ class Objective:
         feeds_labels: Whether the model also gets the labels, as the keyword argument ``labels``.
         answers: What the model returns: ``classes`` (a logit for each class), ``flags`` (a logit for each yes-or-no
             label), ``class_probabilities``, ``flag_probabilities`` or ``numbers``. Metrics need this, unless the loss
-            is one of torch or MONAI that defines it.
+            is a torch or MONAI loss that defines it.
         select: Gets the output and the labels, and returns the scores and labels that metrics compare. Metrics need it
             if the model returns several outputs, or if the labels hold several targets.
 
@@ -214,7 +214,7 @@ def _read_own_loss(outputs: Any, labels: Tensor) -> Tensor:
 
 
 def predicts_next_token(outputs: Any, labels: Tensor) -> bool:
-    """Return whether this is the output of a language model of transformers, which shifts the labels itself."""
+    """Return whether this is the output of a transformers language model, which shifts the labels itself."""
     return "CausalLM" in type(outputs).__name__ and labels.dim() == 2
 
 

@@ -36,7 +36,7 @@ from flobc.learning.task_api.task import DatasetExamples, Examples, Vector, desc
 _NUMBERS_PER_PART = 1 << 24
 """How many numbers the gradients and activations of one part have at most, unless a single example has more."""
 _COMPARED = 1 << 16
-"""About so many numbers of each gradient are compared to find out whether examples affect each other."""
+"""About this many numbers of each gradient are compared to find out whether examples affect each other."""
 _TOLERANCE = 0.01
 _HALF_TOLERANCE = 0.1
 """The share of a gradient's norm that rounding can explain, with float32 and with 16 bits."""
@@ -84,7 +84,7 @@ class PerSampleGradientMixin(CustomLoopMixin):
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because its dataset draws from a generator that "
                 "FLoBC cannot seed, so one example could change the transforms of all others. Make the generator an "
-                "attribute of the dataset, or use the default one of torch or numpy."
+                "attribute of the dataset, or use the default torch or NumPy generator."
             )
         try:
             vector = self.initial_vector(0)

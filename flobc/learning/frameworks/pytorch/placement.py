@@ -1,4 +1,4 @@
-"""Where the tensors of a module lie: on the node's device, on devices that its builder chose, or in shards of FSDP2."""
+"""Where the tensors of a module lie: on the node's device, on devices that its builder chose, or in FSDP2 shards."""
 
 from __future__ import annotations
 

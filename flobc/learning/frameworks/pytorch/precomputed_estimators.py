@@ -1,4 +1,4 @@
-"""Estimators of scikit-learn whose answers are already known, so that its scorers can judge any model.
+"""scikit-learn estimators whose answers are already known, so that its scorers can judge any model.
 
 Importing this module imports scikit-learn, which takes seconds.
 """

@@ -2,7 +2,7 @@
 
 Theory of operation: a shape does not say what an output means. One column may be a number, a logit or a probability.
 So outputs are read only if the loss defines their meaning, or an ``Objective`` declares it. Otherwise there are no
-predictions, and no figure that needs them.
+predictions, and no metric that needs them.
 """
 
 from __future__ import annotations

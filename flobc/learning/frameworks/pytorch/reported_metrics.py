@@ -1,8 +1,8 @@
 """Metrics of a model on the test set. Validators measure the first of them on their own data, too.
 
-Theory of operation: each metric has an accumulator, which gets the batches one by one. FLoBC's own metrics and the
-objects of torchmetrics and MONAI add up what they need. Functions need all outputs at once, so these are kept for them.
-No figure is a mean of the figures of batches or sites. A figure that the examples do not define is NaN.
+Theory of operation: each metric has an accumulator, which gets the batches one by one. FLoBC's own metrics and
+torchmetrics and MONAI objects add up what they need. Functions need all outputs at once, so these are kept for them.
+No metric is a mean of the metrics of batches or sites. A metric that the examples do not define is NaN.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ Array = npt.NDArray[Any]
 Scorer = Callable[[Any, Any, Any], float]
 """A function of an estimator, its input and the labels, as ``sklearn.metrics.make_scorer`` returns it."""
 Metric = str | Callable[..., Any]
-"""A name, a metric of scikit-learn, torchmetrics or MONAI, or a function of outputs and labels."""
+"""A name, a metric from scikit-learn, torchmetrics or MONAI, or a function of outputs and labels."""
 Metrics = Metric | Iterable[Metric] | Mapping[str, Metric]
 """One metric, several, or metrics by the names under which they are shown."""
 
@@ -163,7 +163,7 @@ class _ScikitLearn(_Accumulator):
 
 
 class _Stateful(_Accumulator):
-    """Updates a copy of an object of torchmetrics or MONAI, so that threads, rounds and sites share no state."""
+    """Updates a copy of a torchmetrics or MONAI object, so that threads, rounds and sites share no state."""
 
     def __init__(self, metric: Any) -> None:
         super().__init__(copy.deepcopy(metric))
@@ -267,7 +267,7 @@ _NAMED: dict[str, Callable[[], _Accumulator]] = {
 class MetricAccumulator:
     """Gets a model's outputs on the test set batch by batch, and computes the task's metrics.
 
-    With ``has_unclear_flags``, only metrics that treat all flags alike fit.
+    With ``has_unclear_flags``, only metrics that treat all flags in the same way fit.
 
     All methods **raise** UsageError if a metric does not exist, or does not fit the task.
     """
@@ -438,7 +438,7 @@ def _build_accumulator(name: str, metric: Metric) -> _Accumulator:
 
 
 def find_scorer(name: str) -> Scorer:
-    """Return the scorer of scikit-learn with this name. **Raises** UsageError if there is none."""
+    """Return the scikit-learn scorer with this name. **Raises** UsageError if there is none."""
     from sklearn.metrics import get_scorer, get_scorer_names  # noqa: PLC0415 - takes seconds
 
     known = get_scorer_names()

@@ -147,7 +147,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` in
     FLoBC's own loop. All other random numbers come from the trainer's secret.
 
-    Lightning's ``Trainer`` trains a ``LightningModule``, and ``fit`` a model of Keras. Their optimizers and schedules
+    Lightning's ``Trainer`` trains a ``LightningModule``, and ``fit`` a Keras model. Their optimizers and schedules
     continue from round to round, like those of ``build_trainer`` (`flobc docs other-frameworks`).
 
     Args:
@@ -160,16 +160,16 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             computes its own loss), a loss object or function of outputs and labels, or an ``Objective``.
         input_shape: The shape to give each example, so that rows of a CSV file fit an image model.
         metrics: What to show for the test set, as a list or by name: ``dice``, ``iou``, ``concordance_index``,
-            ``perplexity``, names of scikit-learn's scorers, metrics of scikit-learn, torchmetrics or MONAI, or
+            ``perplexity``, names of scikit-learn's scorers, metrics from scikit-learn, torchmetrics or MONAI, or
             functions of outputs and labels. The first is the chain's metric, which validators measure too.
         train_model: Replaces the training loop. It gets the module, the batches and the ``TrainSettings``, and changes
             the module's weights. A ``LightningModule`` needs none.
         inferer: Computes the outputs for validation and test, from a batch of inputs and the module. MONAI's
             ``SlidingWindowInferer`` is one.
         fit_options: Arguments for Lightning's ``Trainer`` or Keras's ``fit``, such as ``callbacks``.
-        build_trainer: Gets the module and a dataset of one trainer's examples, and returns a ``Trainer`` of
-            transformers, which then replaces the training loop.
-        tokenizer: The tokenizer or processor of a model of transformers, which is certified and exported with it. The
+        build_trainer: Gets the module and a dataset of one trainer's examples, and returns a transformers
+            ``Trainer``, which then replaces the training loop.
+        tokenizer: The tokenizer or processor of a transformers model, which is certified and exported with it. The
             default is the one that the task's functions refer to, or else that of the pretrained model.
 
     **Raises** UsageError if ``loss`` is no loss, or a metric is no metric. The first use of the model raises UsageError
@@ -535,7 +535,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         return self._has_unclear_flags
 
     def _needs_mask_metric(self, examples: Examples) -> bool:
-        """Return whether the accuracy would be that of pixels, although nobody asked for it."""
+        """Return whether the accuracy would be that of pixels, although the user did not ask for it."""
         is_asked = self.metrics or self._objective.correct is not None
         return not is_asked and not self._are_flags_unclear(examples) and self._has_masks
 
@@ -556,7 +556,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             advice.append(f"Only the loss is shown; for a metric, give the task metrics=[function], or {DECLARE}.")
         if isinstance(test, DatasetExamples) and has_random_transforms(test):
             advice.append(
-                "The test set has random transforms, so its figures are of a single draw; give validation and test "
+                "The test set has random transforms, so its metrics are of a single draw; give validation and test "
                 "datasets without augmentation."
             )
         return advice

@@ -1,4 +1,4 @@
-"""Train with a ``Trainer`` of transformers. Import this module only when a task brings one."""
+"""Train with a transformers ``Trainer``. Import this module only when a task brings one."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class TransformersLoop(LibraryLoop):
     build_trainer: Callable[[Any, Any], Any]
     open_trial: Callable[[], Round]
     defaults: TrainSettings
-    name = "The Trainer of transformers"
+    name = "The transformers Trainer"
     limit = "num_train_epochs or max_steps"
 
     def find_learning_rate(self, module: Any) -> float | None:
@@ -77,8 +77,8 @@ class TransformersLoop(LibraryLoop):
         is_trainer = isinstance(trainer, transformers.Trainer)
         if not is_trainer or trainer.model is not module or trainer.model_init:
             raise UsageError(
-                "build_trainer should return a Trainer of transformers for the model that it gets; add adapters in "
-                "build_model, and give the options of Lightning and Keras as fit_options."
+                "build_trainer should return a transformers Trainer for the model that it gets; add adapters in "
+                "build_model, and give Lightning and Keras options as fit_options."
             )
         if list_devices(module) != devices:
             raise UsageError(
@@ -149,11 +149,11 @@ class _RoundCallback(transformers.TrainerCallback):
 
 
 def _open_dataset(module: nn.Module, this: Round) -> Any:
-    """Return a trainer's examples. A dataset of Hugging Face keeps its class, which subclasses of Trainer require."""
+    """Return a trainer's examples. A Hugging Face dataset keeps its class, which subclasses of Trainer require."""
     examples: Examples = this.examples
     if isinstance(examples, DatasetExamples):
         if examples.weights is not None:
-            raise UsageError("A Trainer of transformers ignores the DataLoader's sampler; weight the loss instead.")
+            raise UsageError("A transformers Trainer ignores the DataLoader's sampler; weight the loss instead.")
         if hasattr(examples.dataset, "column_names"):
             return examples.dataset.select(examples.indices)
         seed_own_generators(

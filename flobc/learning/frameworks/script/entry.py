@@ -1,7 +1,8 @@
 """What a launcher starts on each rank: ``entry.py FOLDER SEEDING SCRIPT ARGUMENT...`` runs the script as ``__main__``.
 
-A site's trainer and validator must split its data alike, so the default generators start from a common seed. When the
-training begins, those that the script has not seeded itself become unpredictable again, as they are without FLoBC.
+A site's trainer and validator must split its data in the same way, so the default generators start from a common seed.
+When the training begins, those that the script has not seeded itself become unpredictable again, as they are without
+FLoBC.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ OWN_RANKS = (
     "start them, with FLOBC_LAUNCHER."
 )
 _HEARTBEAT_S = 1.0
-"""So often, the first rank tells the others that it still waits. A longer wait in a collective could time out."""
+"""This often, the first rank tells the others that it still waits. A longer wait in a collective could time out."""
 _AFFIX = re.compile(r"^(eval|val|valid|validation|test)[_/]|[_/](val|valid|validation|epoch)$")
 _ACCURACY = re.compile(r"acc|((sparse_)?categorical_|binary_)accuracy")
 
@@ -53,11 +53,11 @@ class Loop:
 
     Attributes:
         module: The model, with or without wrappers.
-        optimizers: Those of torch, perhaps wrapped by a library.
+        optimizers: The torch optimizers, perhaps wrapped by a library.
         examples: The number of training examples of all ranks.
-        evaluate: Returns this rank's figures and their weight among the ranks, and the number of all examples.
+        evaluate: Returns this rank's metrics and their weight among the ranks, and the number of all examples.
         reset_optimizer: Forgets the moments of an optimizer that is not torch's.
-        tokenizer: What prepares the inputs of a model of transformers.
+        tokenizer: What prepares the inputs of a transformers model.
         warnings: Sentences for the node's user.
     """
 

@@ -21,7 +21,7 @@ _LOOPS = {
     ("keras", "Model"): "keras_loop",
     ("torch.nn", "Module"): "torch_loop",
 }
-"""The module for each class. A model of Keras is also a module of torch, so it comes first."""
+"""The module for each class. A Keras model is also a torch module, so it comes first."""
 
 
 def federate(
@@ -41,7 +41,7 @@ def federate(
     chain's next model. If FLoBC has not started the script, the call does nothing. See `flobc docs scripts`.
 
     Args:
-        model: A torch module, also with DDP or FSDP2; a model of Keras; or a ``Trainer`` of transformers or Lightning,
+        model: A torch module, also with DDP or FSDP2; a Keras model; or a transformers or Lightning ``Trainer``,
             which needs no further argument.
         optimizer: For a torch module: the optimizer whose steps are counted.
         training: The training ``DataLoader``, dataset or arrays, or the number of examples. They are only counted.
@@ -50,8 +50,8 @@ def federate(
             that gets a dictionary and returns its own loss needs none.
         evaluate: Replaces ``loss``. It gets a validation batch, and returns its mean loss, or several means by name,
             with ``loss``. Add ``examples`` if their number is not the length of the batch's first tensor.
-        metric: The figure of the validation that blocks state. The default is the accuracy, if there is one.
-        tokenizer: The tokenizer or processor that belongs to the export of a model of transformers.
+        metric: The metric of the validation that blocks state. The default is the accuracy, if there is one.
+        tokenizer: The tokenizer or processor that belongs to the export of a transformers model.
 
     Returns:
         For Keras, a callback that ``fit`` must get. Otherwise None.

@@ -1,4 +1,4 @@
-"""The ``fit`` of Keras with the torch backend. A callback counts its steps."""
+"""Keras's ``fit`` with the torch backend. A callback counts its steps."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from flobc.learning.frameworks.script.exchange import Exchange, Loop
 from flobc.learning.task_api.dataset_seeds import restoring_defaults
 
 _SEED_BITS = 30
-"""The state of a generator of Keras is two int32, which grow with each draw."""
+"""The state of a Keras generator is two int32, which grow with each draw."""
 
 
 def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> Any:
     """Return the callback with which ``fit`` begins the exchange, for the arguments of ``federate``."""
     if keras.backend.backend() != "torch":
-        raise UsageError("FLoBC needs the torch backend of Keras; set KERAS_BACKEND=torch.")
+        raise UsageError("FLoBC needs Keras's torch backend; set KERAS_BACKEND=torch.")
     if isinstance(validation, Iterator):
         raise UsageError("flobc.federate reads the validation data many times; give it arrays or a dataset.")
     return _FederationCallback(exchange, _count_training(training), validation)
@@ -89,7 +89,7 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
 
 
 def _renew_seeds(model: Any) -> None:
-    """Make the generators of Keras unpredictable, if they have drawn their seeds from the common one."""
+    """Make the Keras generators unpredictable, if they have drawn their seeds from the common one."""
     if not is_python_ours():
         return
     for variable in list_unseeded(model):

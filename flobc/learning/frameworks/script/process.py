@@ -34,7 +34,7 @@ _LONGEST_LINE = 2000
 _STOP_S = 5.0
 """A launcher gets this long to stop its ranks, which may be on other machines."""
 _SILENT_S = 300.0
-"""A start or a round of a large model may take so long. After that, the script may hang or wait for a machine."""
+"""A start or a round of a large model may take this long. After that, the script may hang or wait for a machine."""
 _HUNG_S = 1800.0
 """The time after which gloo too gives up a collective."""
 _HUNG_FACTOR = 20

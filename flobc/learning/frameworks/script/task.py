@@ -79,7 +79,7 @@ class ScriptTask:
         self._script = script.absolute()
         self._arguments = arguments
         self._code = b"\n".join(collect(self._script.parent, [self._script]).read_files().values())
-        if not re.search(rb"\bfederate\b", self._code):  # it would train to its end before anybody noticed
+        if not re.search(rb"\bfederate\b", self._code):  # it would train to its end before FLoBC noticed
             raise UsageError(f"{script} does not call flobc.federate; add this before its loop (`flobc docs scripts`).")
         self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
         self._source = DataSource()
@@ -104,8 +104,8 @@ class ScriptTask:
 
     @property
     def notes(self) -> Sequence[str]:
-        """What the figures mean, and a warning if the trainers cannot have different data."""
-        notes = ["a script has no separate test set, so the test figures are of all sites' validation data"]
+        """What the metrics mean, and a warning if the trainers cannot have different data."""
+        notes = ["a script has no separate test set, so the test metrics are of all sites' validation data"]
         notes.append("a validator takes only a few of the script's steps for each model (--validation-examples)")
         knows_index = "{index}" in f"{self._launcher} {self._arguments}" or b"FLOBC_SCRIPT_INDEX" in self._code
         if self._count > 1 and not knows_index:
@@ -227,7 +227,7 @@ class ScriptTask:
         return self.evaluate_with_metric(vector, examples, ACCURACY.name)[0]
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
-        """Return the result of ``evaluate``, and the figure ``name``. Sites count by their examples."""
+        """Return the result of ``evaluate``, and the metric ``name``. Sites count by their examples."""
         # Never in a trainer's script, whose callbacks would notice it.
         indices = (self._find_node(examples[row : row + 1]).index for row in range(len(examples)))
         replies = [self._evaluate(self._get_node("validator", index), vector) for index in indices]
@@ -368,7 +368,7 @@ class ScriptTask:
             "index": str(node.index),
             "count": str(self._count),
             "role": node.role,
-            "seed": str(self._source.seed % 2**31),  # every library accepts so many bits
+            "seed": str(self._source.seed % 2**31),  # every library accepts this many bits
         }
 
         def fill(words: Sequence[str]) -> list[str]:

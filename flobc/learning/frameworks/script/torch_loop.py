@@ -31,7 +31,7 @@ def join(
     """Begin the exchange at once, with the arguments of ``federate``. **Raises** UsageError."""
     stepping = unwrap_optimizer(optimizer)
     if not isinstance(stepping, torch.optim.Optimizer):
-        raise UsageError("flobc.federate needs one optimizer of torch; of several, give the one that steps last.")
+        raise UsageError("flobc.federate needs one torch optimizer; of several, give the one that steps last.")
     if isinstance(validation, Iterator | tuple | torch.utils.data.Dataset):
         raise UsageError("flobc.federate reads the validation batches many times; give it a DataLoader or a list.")
     if isinstance(training, list):

@@ -1,4 +1,4 @@
-"""The ``Trainer`` of transformers, and its subclasses such as trl's. A callback counts its steps."""
+"""The transformers ``Trainer``, and its subclasses such as trl's. A callback counts its steps."""
 
 from __future__ import annotations
 

@@ -145,7 +145,7 @@ def _describe_worst(chain: str, finding: Finding) -> list[str]:
     false_alarms = sum(bool(each.baseline.notices) for each in finding.repeated)
     return [
         "# The worst attack that the search found\n",
-        f"{chain} Each figure is what is lost against the same run with absent attackers and honest validators, in "
+        f"{chain} Each number is what is lost against the same run with absent attackers and honest validators, in "
         f"{worst.metric.unit} on the test set, as a mean of the last {LAST_ROUNDS} rounds.\n",
         f"**The worst attack costs {show_damage(finding.damage)}**, as a mean of {seeds} that the search did not use. "
         f"In the search it cost {show_damage(finding.found.damage)}. Attacks that were not tried may cost more.\n",

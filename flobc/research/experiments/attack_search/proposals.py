@@ -42,11 +42,14 @@ Results = Sequence[tuple[Point, float]]
 _CLAIMS: SearchSpace = {"claim": SearchRange(1.0, 100.0, log=True)}
 """Every attack can claim more examples. With 100 times as many, one of ten trainers has over 90 % of all claims."""
 _DIGITS = 3
-"""Proposed numbers are rounded to so many significant digits, so that people can read and type an attack."""
+"""Proposed numbers are rounded to this many significant digits, so that people can read and type an attack."""
 _CHANGES = 3
-"""A trial that refines the worst attack changes so many options. One change is too slow, and many spoil the attack."""
+"""A trial that refines the worst attack changes this many options.
+
+One change is too slow, and many spoil the attack.
+"""
 _RANDOM_TRIALS = 5
-"""Optuna proposes at random until it has so many results."""
+"""Optuna proposes at random until it has this many results."""
 
 
 @dataclass(frozen=True)

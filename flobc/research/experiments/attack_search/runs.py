@@ -31,7 +31,7 @@ from flobc.research.simulation.scenario_loader import SimulationSpec, read_simul
 from flobc.research.simulation.simulate import prepare_chain
 
 LAST_ROUNDS = 3
-"""A run's result is the mean of so many last models, because a single model varies by about a point."""
+"""A run's result is the mean of this many last models, because a single model varies by about a point."""
 
 _worker: Simulator
 """In a worker process: its simulator."""

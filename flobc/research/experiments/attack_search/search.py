@@ -58,7 +58,7 @@ from flobc.version import __version__
 
 STATE = "search.json"
 CONFIRMED = 3
-"""So many of the worst trials are repeated with other seeds. With 3 seeds, this costs as much as 12 trials."""
+"""This many of the worst trials are repeated with other seeds. With 3 seeds, this costs as much as 12 trials."""
 LIES = ("collusion", "inflation", "deflation")
 """The default attacks of validators. The first helps in the known attacks."""
 

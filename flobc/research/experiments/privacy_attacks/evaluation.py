@@ -5,7 +5,7 @@ can decrypt, and what remains of the public model's change without these updates
 still knows how the public model changed. Each trainer is attacked with the change that the fewest trainers caused.
 
 The finding is compared with the examples from which the trainer learnt, and then with as many examples of the test set,
-from which nobody learnt. The second result is what guessing achieves.
+from which no trainer learnt. The second result is what guessing achieves.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ class LeakageEvaluation:
         return shard[list_used(len(shard), self.chain.prepared.settings.training, seed)]
 
     def _choose_others(self, trainer: int, count: int) -> list[Examples]:
-        """Return several random sets of ``count`` examples from which nobody learnt."""
+        """Return several random sets of ``count`` examples from which no trainer learnt."""
         rng = np.random.default_rng(derive_seed(self.seed, "others", trainer))
         test = self.shards.test
         return [test[rng.permutation(len(test))[:count]] for _ in range(_GUESSES)]

@@ -38,7 +38,7 @@ class KnownChange:
 class PublicRound:
     """The last round of a chain: its block, the model before it, and this model plus the round's aggregate.
 
-    Everybody can compute them. A server optimiser hides nothing, because its moments follow from the public models.
+    Any observer can compute them. A server optimiser hides nothing, because its moments follow from the public models.
     With the codec ``sparse``, steps are rounded, and so the aggregate is an estimate. ``opened`` is the state in
     which the round began.
     """

@@ -1,4 +1,4 @@
-"""Privacy attacks: what somebody who sees the change of a model finds out about the examples that caused it.
+"""Privacy attacks: what an attacker who sees the change of a model finds out about the examples that caused it.
 
 They serve to measure what a chain gives away (``flobc experiment leakage``). Attacks by trainers on the model are in
 :mod:`flobc.research.attacks`.

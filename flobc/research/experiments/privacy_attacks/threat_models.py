@@ -42,8 +42,8 @@ class ObservedChain:
 class PartyView:
     """What one party holds: the log, payloads by update id, and a reader with this party's keys and secrets.
 
-    ``masking_keys`` are its private keys of secure aggregation, by member. Everybody can also get the models, because
-    ledgers give them to anyone who asks.
+    ``masking_keys`` are its private keys of secure aggregation, by member. Any observer can also get the models,
+    because ledgers give them to anyone who asks.
     """
 
     log: Iterable[bytes]
