@@ -1,6 +1,6 @@
 # Everything a person or a CI does here. `make help` lists it; each target sets up what it needs.
 
-# VENV=DIR uses an environment of your own, which is then left as it is.
+# VENV=DIR uses your own environment, which is then left as it is.
 VENV ?= .venv
 PYTHON ?= python3
 # The number of processes that run tests. Tests also wait, so three processes fill two cores.
@@ -85,7 +85,7 @@ $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 	@$(BIN)/python -m tools.setup_flower $(FLOWER_VENV)
 
 # The list of allowed skips is empty: this environment exists so that these tests run.
-test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
+test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in a separate environment
 	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/learning/frameworks/test_flower.py $(ARGS)
 
 test-gpu: $(READY) ## the tests that need a GPU; VENV=DIR names an environment whose torch has CUDA
@@ -184,7 +184,7 @@ down: ## uninstall it; keys, chain and volumes stay
 kind-down: ## delete the kind cluster, and the chain with it
 	@kind delete cluster --name $(CLUSTER)
 
-lock: $(READY) ## resolve the dependencies anew: make lock ARGS="--upgrade"
+lock: $(READY) ## resolve the dependencies again: make lock ARGS="--upgrade"
 	@PATH="$(BIN):$$PATH" $(BIN)/python tools/lock.py $(ARGS)
 
 clean: ## remove .venv, .bench and caches

@@ -32,7 +32,7 @@ deploy:
         createNamespace: true
         skipBuildDependencies: true # the chart has none
         setValues: {scaling: external} # as in make up, for make scale and make load
-        # Each image has a tag of its own, made of what is in it.
+        # Each image has its own tag, made of what is in it.
         setValueTemplates:
           image.references.ledger: "{{.IMAGE_FULLY_QUALIFIED_flobc_ledger}}"
           image.references.validator: "{{.IMAGE_FULLY_QUALIFIED_flobc_validator}}"

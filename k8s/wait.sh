@@ -15,7 +15,7 @@ done
 
 cat <<'END'
 
-The chain is running. Open its pages, each with a command in a terminal of its own:
+The chain is running. Open its pages, each with a command in a separate terminal:
   explorer  http://127.0.0.1:8080   kubectl -n flobc port-forward service/flobc-explorer 8080:80
   Grafana   http://127.0.0.1:3000   kubectl -n flobc port-forward service/flobc-grafana 3000
 END

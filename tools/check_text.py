@@ -1,4 +1,4 @@
-"""Check rules that no linter covers: forbidden words, the form of docstrings, and the length of functions.
+"""Check rules that no linter covers: forbidden words, unclear phrases, docstring sections and function lengths.
 
 The forbidden words are hosts of package registries, and absolute paths that exist only on one machine. Registries are
 forbidden because users may have their own mirrors. In flobc/, services/ and tools/, functions have at most 60 lines.
@@ -41,6 +41,19 @@ FORBIDDEN = re.compile(
         + [rf"(?<![\w.)}}/-])/(?:{'|'.join(MACHINE_FOLDERS)})/"]
     )
 )
+# Phrases that read as translated, each with the plain form.
+UNCLEAR_PHRASES = {
+    r"(?:models?|modules?|layers?) of (?:Keras|transformers|peft|timm|torch|Lightning)(?!')": "a Keras model",
+    r"(?:at most|at least|up to) so (?:many|much|often)": "at most this many",
+    r"charts? of a site": "the site chart",
+    r"tasks? (?:written )?in numpy": "a NumPy task",
+    r"(?:study|tasks?) without code": "a no-code study",
+    r"Grafana(?:'s)? boards?": "dashboard",
+    r"mend(?:s|ed|ing)?(?!\()": "fix",
+    r'(?<=""")See ``[\w.]+``\.(?=""")': "Return the newest block.",
+}
+UNCHECKED_PROSE = ("tests/", "docs/research/reports/")
+"""Tests quote old texts, and reports are the output of earlier runs."""
 
 
 def list_files() -> list[Path]:
@@ -55,6 +68,13 @@ def find_words(text: str) -> Iterator[tuple[int, str]]:
     for number, line in enumerate(text.splitlines(), start=1):
         for match in FORBIDDEN.finditer(line):
             yield number, f"'{match.group()}' names a registry host or a folder of one machine; remove it"
+
+
+def find_phrases(text: str) -> Iterator[tuple[int, str]]:
+    """Yield line and description of each unclear phrase."""
+    for pattern, plain in UNCLEAR_PHRASES.items():
+        for match in re.finditer(rf"\b{pattern}(?!\w)", text, re.IGNORECASE):
+            yield text.count("\n", 0, match.start()) + 1, f"'{match.group()}' is unclear; write it like '{plain}'"
 
 
 def find_sizes(text: str) -> Iterator[tuple[int, str]]:
@@ -84,6 +104,8 @@ def check_file(path: Path) -> list[str]:
         return []
     name = path.relative_to(ROOT)
     findings = list(find_words(text))
+    if not name.as_posix().startswith(UNCHECKED_PROSE):
+        findings += find_phrases(text)
     if path.suffix == ".py" and name.parts[0] in SIZED_FOLDERS and GENERATED not in name.parents:
         findings += [*find_sizes(text), *find_sections(text)]
     return [f"{name}:{line}: {what}" for line, what in findings]

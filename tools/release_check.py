@@ -78,7 +78,7 @@ def run_part(root: Path, part: Part, folder: Path) -> bool:
 
 
 def check_release(root: Path, targets: Sequence[str]) -> int:
-    """Run the parts of these targets, also after a failure, and return the exit code."""
+    """Run the parts of these targets, even after a failure, and return the exit code."""
     if unknown := [target for target in targets if target not in TARGETS]:
         print(f"There is no part {unknown[0]}; choose among: {' '.join(TARGETS)}", file=sys.stderr)
         return 2

@@ -145,7 +145,7 @@ def compute_redis_memory(chain: Deployment) -> float:
 
 
 def compute_redis_disk(chain: Deployment) -> float:
-    """Redis's disk: its append-only file grows to twice the memory, and is then written anew beside the old file."""
+    """Redis's disk: its append-only file grows to twice the memory, and is then rewritten beside the old file."""
     return 3 * compute_redis_memory(chain)
 
 

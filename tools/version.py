@@ -56,7 +56,7 @@ def build_record(text: str, version: str) -> str:
 def list_changes(version: str) -> Iterator[tuple[Path, str]]:
     """Yield each file that names the version, with its new text. **Raises** ValueError."""
     if not RELEASE.fullmatch(version):
-        raise ValueError(f"{version!r} is no version; write for example: make version VERSION=1.2.0")
+        raise ValueError(f"{version!r} is not a version; write for example: make version VERSION=1.2.0")
     yield ROOT / RECORD, build_record((ROOT / RECORD).read_text(), version)
     changelog = (ROOT / CHANGELOG).read_text()
     heading = f"## {version}\n"
@@ -86,7 +86,7 @@ def main(version: str) -> int:
         if _git("tag", "--list", f"v{version}"):
             raise ValueError(f"The release {version} has a tag, so its files stay; choose a higher version.")
         if _git("status", "--porcelain", "--untracked-files=no"):
-            raise ValueError("The repository has changes; commit them, so that the version gets a commit of its own.")
+            raise ValueError("The repository has changes; commit them, so that the version gets its own commit.")
     except ValueError as error:
         print(error, file=sys.stderr)
         return 1

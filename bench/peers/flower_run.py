@@ -4,7 +4,7 @@ This program runs in Flower's environment (``.bench/venv``). The app is ``exampl
 Each command starts from nothing and ends after the last round. ``flwr run`` uses Flower's simulation with its default
 settings. ``flobc run`` also has four validators, which score every update, and it verifies its chain at the end.
 
-Both train a copy of the app that names no dependencies. Otherwise ``flwr run`` would first install them anew, which
+Both train a copy of the app that names no dependencies. Otherwise ``flwr run`` would first install them again, which
 takes longer than the training.
 """
 

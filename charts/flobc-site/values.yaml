@@ -17,7 +17,7 @@ environment: {}
 trainer: {}
 # From site.yaml: the same for its validator.
 validator: {}
-# From site.yaml: further servers to which studies may connect.
+# From site.yaml: additional servers to which studies may connect.
 hosts: []
 
 # From secrets.json: the site's identity.
@@ -59,7 +59,7 @@ storage:
   storageClassName: ""
   # ReadWriteOnce keeps studies on the site's node; with ReadWriteMany they run on any node.
   accessMode: ReadWriteOnce
-  # A claim of your own, in place of a new one.
+  # Your own claim, in place of a new one.
   existingClaim: ""
 
 # The Service at which other sites reach this site's validators. Slot n has the first port plus n.
@@ -102,10 +102,10 @@ tolerations: []
 affinity: {}
 # The priority class of all pods.
 priorityClassName: ""
-# Additional objects of the release. An entry that is a text is rendered as a template first.
+# Additional objects of the release. A string entry is rendered as a template first.
 extraObjects: []
 
-# The pod that answers proposals, and is the proxy of studies.
+# The pod that answers proposals, and is the studies' proxy.
 site:
   # Its requests and limits.
   resources:
@@ -117,9 +117,9 @@ site:
   extraVolumes: []
   # More volume mounts, as in a container.
   extraVolumeMounts: []
-  # The ServiceAccount of this pod, which gets the right to create the pods of studies.
+  # The ServiceAccount of this pod, which gets the right to create study pods.
   serviceAccount:
-    # An account of your own; "" to let the chart create one.
+    # Your own account; "" to let the chart create one.
     name: ""
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
@@ -138,7 +138,7 @@ studies:
   podAnnotations: {}
   # The ServiceAccount of these pods. A study's code can use its identity at a cloud provider.
   serviceAccount:
-    # An account of your own; "" to let the chart create one.
+    # Your own account; "" to let the chart create one.
     name: ""
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
@@ -160,7 +160,7 @@ networkPolicy:
   egress: [{}]
   # The clients of validators, as `from` in a NetworkPolicy; [] means all. They always need a member's certificate.
   peers: []
-  # The clients of metrics, as `from` in a NetworkPolicy; [] means none.
+  # Clients that read metrics, as `from` in a NetworkPolicy; [] means none.
   monitoring: []
 
 # A PodMonitor for the Prometheus Operator.

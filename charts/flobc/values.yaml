@@ -16,11 +16,11 @@ image:
   pullSecrets: []
   # Complete image references, for example with a digest. They replace registry and tag.
   references:
-    # The image of ledgers.
+    # The ledger image.
     ledger: ""
-    # The image of validators.
+    # The validator image.
     validator: ""
-    # The image of trainers.
+    # The trainer image.
     trainer: ""
     # The image of the explorer.
     explorer: ""
@@ -58,7 +58,7 @@ data:
   partition: iid
   # A PersistentVolumeClaim with data sets, mounted read-only by all trainers and validators; "" if the task needs none.
   existingClaim: ""
-  # Parties with data of their own, each {name, volume, nodeSelector}; `volume` is a volume of a pod without its name. Each
+  # Parties with their own data, each {name, volume, nodeSelector}; `volume` is a volume of a pod without its name. Each
   # party runs one trainer and one validator, and only these mount its volume. They use all of it, whatever `shards` is.
   parties: []
 
@@ -150,7 +150,7 @@ trainers:
   priorityClassName: ""
   # The ServiceAccount of the pods.
   serviceAccount:
-    # An account of your own; "" to let the chart create one.
+    # Your own account; "" to let the chart create one.
     name: ""
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
@@ -203,7 +203,7 @@ validators:
   priorityClassName: ""
   # The ServiceAccount of the pods.
   serviceAccount:
-    # An account of your own; "" to let the chart create one.
+    # Your own account; "" to let the chart create one.
     name: ""
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
@@ -261,7 +261,7 @@ ledgers:
   priorityClassName: ""
   # The ServiceAccount of the pods.
   serviceAccount:
-    # An account of your own; "" to let the chart create one.
+    # Your own account; "" to let the chart create one.
     name: ""
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
@@ -270,7 +270,7 @@ ledgers:
 archive:
   # Whether to create it.
   enabled: false
-  # When it runs, as for cron, in UTC. It must archive blocks long before `ledgers.keepBlocks` newer ones exist.
+  # The cron schedule, in UTC. It must archive blocks long before `ledgers.keepBlocks` newer ones exist.
   schedule: "17 * * * *"
   # The archive: s3://BUCKET/PREFIX, or the name of a PersistentVolumeClaim.
   to: ""
@@ -286,7 +286,7 @@ archive:
     limits: {memory: 1Gi}
   # The ServiceAccount of the Job.
   serviceAccount:
-    # An account of your own; "" to let the chart create one.
+    # Your own account; "" to let the chart create one.
     name: ""
     # The annotations of the created account, such as those for an identity at a cloud provider.
     annotations: {}
@@ -391,13 +391,13 @@ kafka:
   external:
     # The bootstrap address, HOST:PORT.
     address: ""
-    # What the names of all topics begin with, if the brokers demand a prefix. It is fixed for the life of a chain.
+    # The prefix of all topic names, if the brokers require one. It is fixed for the life of a chain.
     topicPrefix: ""
     # The security protocol: plaintext, ssl (with certificates), sasl_plaintext or sasl_ssl (with passwords).
     security: plaintext
     # The SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER; "" means SCRAM-SHA-512.
     saslMechanism: ""
-    # The source of tokens for OAUTHBEARER: either `tokenUrl` or `audience`.
+    # The token source for OAUTHBEARER: either `tokenUrl` or `audience`.
     oauth:
       # The token endpoint. Each role's user and password are its client id and client secret.
       tokenUrl: ""
@@ -423,7 +423,7 @@ kafka:
     certificateKey: tls.crt
     # The key of that certificate's private key; Strimzi has user.key.
     privateKeyKey: tls.key
-    # The credentials of trainers.
+    # The trainers' credentials.
     trainer:
       # The user name; $(FLOBC_INDEX) stands for the pod's index.
       user: trainer
@@ -431,7 +431,7 @@ kafka:
       existingSecret: ""
       # The key of the password in the Secret; $(FLOBC_INDEX) stands for the pod's index.
       passwordKey: password
-    # The credentials of validators.
+    # The validators' credentials.
     validator:
       # The user name; $(FLOBC_INDEX) stands for the pod's index.
       user: validator
@@ -439,7 +439,7 @@ kafka:
       existingSecret: ""
       # The key of the password in the Secret; $(FLOBC_INDEX) stands for the pod's index.
       passwordKey: password
-    # The credentials of ledgers.
+    # The ledgers' credentials.
     ledger:
       # The user name.
       user: ledger
@@ -479,7 +479,7 @@ redis:
     priorityClassName: ""
   # An existing Redis; `flobc docs security` lists the rights that its user needs.
   external:
-    # The address, HOST:PORT. With `sentinel.master`, the addresses of the Sentinels, with commas between them.
+    # The address, HOST:PORT. With `sentinel.master`, the addresses of the Sentinels, separated by commas.
     address: ""
     # Failover with Redis Sentinel.
     sentinel:
@@ -510,11 +510,11 @@ redis:
 grpc:
   # Mutual TLS, for all roles or for none. Each Secret contains tls.crt and tls.key.
   tls:
-    # The Secret of trainers.
+    # The Trainers' Secret.
     trainer: ""
-    # The Secret of validators; the certificate must contain their host names.
+    # The Validators' Secret; the certificate must contain their host names.
     validator: ""
-    # The Secret of ledgers; the certificate must contain their host names. `helm test` uses it as well.
+    # The Ledgers' Secret; the certificate must contain their host names. `helm test` uses it as well.
     ledger: ""
     # The Secret with which the explorer connects to ledgers.
     explorer: ""
@@ -541,18 +541,18 @@ affinity: {}
 priorityClassName: ""
 # The ServiceAccounts of all pods, unless a role has its own.
 serviceAccount:
-  # An account of your own; "" to let the chart create one for each role. It gets the rights of the Jobs while they run.
+  # Your own account; "" to let the chart create one for each role. It gets the rights of the Jobs while they run.
   # Only Jobs and the bundled Prometheus mount its token.
   name: ""
   # The annotations of the created accounts.
   annotations: {}
-# The pods that end: hooks, tests and the archive. They ask Istio and Linkerd for a sidecar that ends with them, or for none.
+# Pods that run to completion: hooks, tests and the archive. They ask Istio and Linkerd for a sidecar that ends with them, or for none.
 jobs:
   # Additional labels of these pods.
   podLabels: {}
   # Additional annotations of these pods, for example to keep them out of another service mesh.
   podAnnotations: {}
-# Additional objects of the release. An entry that is a text is rendered as a template first.
+# Additional objects of the release. A string entry is rendered as a template first.
 extraObjects: []
 
 # The security context of all pods. Every image runs under any user. If the platform assigns the ids, as OpenShift does,
@@ -620,7 +620,7 @@ monitoring:
   bundled:
     # Whether to start Prometheus, and Grafana with FLoBC's dashboards.
     enabled: false
-    # Prometheus, which reads the metrics of all services.
+    # Prometheus, which scrapes the metrics of all services.
     prometheus:
       # The container image.
       image: prom/prometheus:v3.5.0
@@ -642,7 +642,7 @@ monitoring:
   podMonitor:
     # Whether to create it.
     enabled: false
-    # The interval between readings.
+    # The scrape interval.
     interval: 15s
     # The labels by which the operator selects it.
     labels: {}

@@ -1,7 +1,7 @@
 # The shape of a real study: a few unequal sites, each of which trains and validates on its own data.
 title: A few sites beside pooled training
 question: >
-  Two to eight honest sites run a study without code, with the default training and rules. How close do they come to
+  Two to eight honest sites run a no-code study, with the default training and rules. How close do they come to
   training on their pooled data, overall and at the worst site? What do FedAvg and each site alone reach?
 seeds: 3
 first_seed: 201  # lower ones are for tuning

@@ -1,4 +1,4 @@
-"""Store a few test images with their true and predicted masks, for the report. They are no part of the chain."""
+"""Store a few test images with their true and predicted masks, for the report. They are not part of the chain."""
 
 from __future__ import annotations
 

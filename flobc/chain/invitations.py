@@ -136,7 +136,7 @@ def find_health_issue(state: ChainState, join: Join) -> str | None:
     admission = state.params.admission
     name = short_id(join.trainer)
     if join.trainer in state.validators:
-        return f"the key {name} is a validator of this chain; a trainer needs a key of its own."
+        return f"the key {name} is a validator of this chain; a trainer needs its own key."
     if join.trainer in core.removed:
         return (
             f"the validators have removed the key {name}; only they can admit it again (flobc ops reconfigure --help)."

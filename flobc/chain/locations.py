@@ -27,7 +27,7 @@ _ADDRESSES = re.compile(rf"{_ADDRESS}(,{_ADDRESS})*")
 
 
 def parse_ledgers(location: str) -> tuple[str, ...]:
-    """Return the addresses if a location has the form HOST:PORT,HOST:PORT and is no file, else an empty tuple."""
+    """Return the addresses if a location has the form HOST:PORT,HOST:PORT and is not a file, else an empty tuple."""
     if not _ADDRESSES.fullmatch(location) or Path(location).exists():
         return ()
     return tuple(location.split(","))

@@ -169,7 +169,7 @@ class ModelHistory:
         entries = self._stores.index.list_entries()
         path = self._find_path(entries, header.height)
         if path is not None and len(path.entries) < self.interval:
-            # Snapshots that had to be fetched, and blocks without a step, must not let the stores grow for ever.
+            # Snapshots that had to be fetched, and blocks without a step, must not let the stores grow forever.
             if entries and entries[0].height < path.snapshot.height - self.interval:
                 self._drop_before(self._find_oldest_needed(entries, path.snapshot.height))
             return False

@@ -141,7 +141,7 @@ def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators:
 
     ``state`` is the newest certified one. An approval replaces the validator's earlier one (CHAIN-14).
 
-    **Raises** UsageError if a key is no validator's or the plan is invalid; then nothing was written. **Raises**
+    **Raises** UsageError if a key is not a validator's or the plan is invalid; then nothing was written. **Raises**
     TransientError if Kafka does not answer.
     """
     for validator in validators:
@@ -209,7 +209,8 @@ def approve_validators(
     Return the plan, or None if these are the validators already. In that case, approvals of any other plan are
     withdrawn, because they belong to an earlier call that did not finish.
 
-    **Raises** UsageError if the keys are no quorum or the plan is invalid, TransientError if a server does not answer.
+    **Raises** UsageError if the keys are not a quorum or the plan is invalid, TransientError if a server does not
+    answer.
     """
     state = read_certified_state(genesis, ledger)
     own = [key for key in keys if key.public_key in state.validators]

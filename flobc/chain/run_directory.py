@@ -185,7 +185,7 @@ def append_test(root: Path, report: TestReport) -> None:
 def record_machine(root: Path, description: str) -> None:
     """Add a machine's description to the run, unless it is already there.
 
-    It is no part of the chain. It helps to repeat a run, because results can differ between versions and processors.
+    It is not part of the chain. It helps to repeat a run, because results can differ between versions and processors.
     """
     known = (read_regular(root / MACHINES, _MAX_TEXT_BYTES) or b"").decode(errors="replace").splitlines()
     if description not in known:

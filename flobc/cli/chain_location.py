@@ -66,7 +66,7 @@ class ChainLocation:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses of ledgers if PATH has the form HOST:PORT,HOST:PORT and is no file, else an empty tuple."""
+        """The ledger addresses if PATH has the form HOST:PORT,HOST:PORT and is not a file, else an empty tuple."""
         return parse_ledgers(self._source or "")
 
     @cached_property

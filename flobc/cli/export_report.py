@@ -58,7 +58,7 @@ def list_export_warnings(report: ExportReport) -> Iterator[str]:
     """Yield a sentence for each part of the folder that was not checked."""
     yield from report.unchecked
     for path in report.other_files:
-        yield f"{str(path)!r} is no part of the study's results, and was not checked."
+        yield f"{str(path)!r} is not part of the study's results, and was not checked."
     protocol = report.deliveries[0].outcome.study.genesis.version
     if not is_current(protocol) and any(delivery.has_chain for delivery in report.deliveries):
         yield f"The chain's blocks were checked, but its log was not replayed: it has {describe_protocol(protocol)}."

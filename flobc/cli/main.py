@@ -9,7 +9,7 @@ code  meaning
 3     verification failed, or could not check everything that was requested
 4     the chain stopped, or a node broke a rule of the protocol
 5     the data is old: it needs an earlier release, which stderr names
-6     the data is of an unknown version: it needs a later release
+6     the data has an unknown version: it needs a later release
 130   interrupted by Ctrl-C (143 by SIGTERM, 129 when the terminal closed)
 ====  ===========================================================================
 """
@@ -176,7 +176,7 @@ def invoke(arguments: Sequence[str]) -> int:
     try:
         with program.make_context("flobc", list(arguments)) as context:
             program.invoke(context)
-    except click.exceptions.Exit as exit_:  # after --help, or from a command that has a code of its own
+    except click.exceptions.Exit as exit_:  # after --help, or from a command that has its own code
         return exit_.exit_code
     except click.UsageError as error:
         raise UsageError(f"{error.format_message()} See: flobc --help") from None

@@ -144,7 +144,7 @@ def show_value(value: object) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
-BLOCK_LEGEND = "Loss and metric are of the previous block's model: the median of the validators' own data."
+BLOCK_LEGEND = "Loss and metric describe the previous block's model: the median of the validators' own data."
 
 
 def list_block_titles(metric_name: str) -> tuple[str, ...]:

@@ -89,7 +89,7 @@ partition_by_option = partial(
     option, "--partition-by", NAME, "a column such as hospital, or folder for images; each party gets whole groups"
 )
 group_by_option = partial(option, "--group-by", NAME, "a column such as patient_id; rows with one value stay together")
-split_by_option = partial(option, "--split-by", NAME, "a column of times; train on old rows, and test on the newest")
+split_by_option = partial(option, "--split-by", NAME, "a time column; train on old rows, and test on the newest")
 drop_option = partial(option, "--drop", NAME, "columns not to learn from, separated by commas", multiple=True)
 where_option = partial(
     option,

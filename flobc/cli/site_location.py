@@ -66,7 +66,7 @@ class SiteLocation:
         release = self.release.found
         if not release.is_site:
             status = f"flobc status {self.describe_options()}"
-            raise UsageError(f"The {release} runs a chain, and is no site; see it with: {status}")
+            raise UsageError(f"The {release} runs a chain, and is not a site; see it with: {status}")
         from flobc.adapters.kubernetes.sites import open_site_client  # noqa: PLC0415 - optional package
 
         with open_site_client(release.cluster, release.namespace, release.name) as client:

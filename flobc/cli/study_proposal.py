@@ -280,7 +280,7 @@ def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample
 
 
 def _validate_task(task: str | None, own: OwnData) -> None:
-    """Check that the options for own data fit a study and its task. **Raises** UsageError."""
+    """Check that the options for the user's data fit a study and its task. **Raises** UsageError."""
     if own.data is not None and not own.data.exists():
         raise UsageError(f"There is no file or folder {own.data}; check the path.")
     if own.partition_by:

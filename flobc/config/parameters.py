@@ -56,7 +56,7 @@ class Parameter:
 
     @property
     def owner(self) -> str:
-        """The parameter that chooses the rule of which this one is an argument; empty if it is no argument."""
+        """The parameter that chooses the rule of which this one is an argument; empty if it is not an argument."""
         return self.name.rpartition(".")[0]
 
     @property
@@ -280,7 +280,7 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
 
 
 def expand_arguments(given: Given) -> dict[str, Any]:
-    """Return the given values with each argument of a rule as a value of its own.
+    """Return the given values with each argument of a rule as a separate value.
 
     >>> expand_arguments({"aggregator": "trimmed_mean:share=0.1"})
     {'aggregator': 'trimmed_mean', 'aggregator.share': 100000}

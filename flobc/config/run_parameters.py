@@ -19,7 +19,7 @@ from flobc.protocol.quorum import get_fault_tolerance
 Purpose = Literal["run", "simulation", "system", "study"]
 """What settings are for: all nodes in one process, the same with a simulated network, or separate services.
 
-A study is a system that ends for good after its rounds. Other systems run for ever, or can be extended.
+A study is a system that ends for good after its rounds. Other systems run forever, or can be extended.
 """
 WITH_SERVICES: tuple[Purpose, ...] = ("system", "study")
 Clock = Literal["virtual", "wall"]

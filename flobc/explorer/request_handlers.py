@@ -121,7 +121,7 @@ class Pages:
         self._genesis = encode(explorer.reader.genesis)
 
     async def overview(self, _: Request) -> Response:
-        """The learning curve, the shares, a line of health, and the newest blocks and updates."""
+        """The learning curve, the shares, a status line, and the newest blocks and updates."""
         explorer = self._explorer
         core = explorer.follower.core
         trainers = explorer.reader.genesis.trainers if core is None else core.trainers
@@ -130,7 +130,7 @@ class Pages:
         return self._answer("overview.html", live=explorer.render_live(), influence=influence, readers=readers)
 
     async def health(self, _: Request) -> Response:
-        """The evidence behind the overview's line of health and its notices."""
+        """The evidence behind the overview's status line and its notices."""
         return self._answer("health.html", **self._explorer.describe_health())
 
     async def blocks(self, request: Request) -> Response:

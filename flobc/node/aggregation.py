@@ -119,7 +119,7 @@ def aggregate_by_plugin(name: str, updates: Float32s, weights: Float64s) -> Vect
         with np.errstate(over="ignore"):
             aggregate = np.array(np.asarray(result).astype(np.float32, casting="same_kind"), order="C")
     except (TypeError, ValueError, RuntimeError) as error:  # torch raises the last for a tensor with a gradient
-        raise build_rule_error(name, f"returned a {type(result).__name__} that is no array of numbers") from error
+        raise build_rule_error(name, f"returned a {type(result).__name__} that is not an array of numbers") from error
     if aggregate.shape != (size,):
         raise build_rule_error(name, f"returned the shape {aggregate.shape}, not ({size},) like one update")
     if not np.isfinite(aggregate).all():

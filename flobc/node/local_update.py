@@ -124,7 +124,7 @@ class TrainedUpdate:
 
 
 class RemoteTraining(ABC):
-    """Stands in for a task, and trains and encodes in other processes. It is no capability that a task can have."""
+    """Stands in for a task, and trains and encodes in other processes. It is not a capability that a task can have."""
 
     @abstractmethod
     def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:

@@ -264,7 +264,7 @@ class TrainerNode:
         return False
 
     def announce(self, status: Status) -> None:
-        """Tell the validators that this trainer leaves or is present, unless it is no member or has just said so."""
+        """Tell the validators that this trainer leaves or is present, unless it is not a member or has just said so."""
         state = self._state
         entry = state.core.trainers.get(self._role.key)
         last = self._presence

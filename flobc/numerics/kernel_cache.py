@@ -98,7 +98,7 @@ def _compute_checksums(folder: Path) -> dict[str, str]:
 
 def _find_changed(recorded: dict[str, str], actual: dict[str, str]) -> set[str]:
     """Return the kernels with a file that differs from its checksum."""
-    # numba rewrites a kernel's index whenever it adds a file of code.
+    # numba rewrites a kernel's index whenever it adds a code file.
     added = [name for name in actual if name not in recorded and name.endswith(_CODE_SUFFIX)]
     rewritten = {_get_kernel(name) + _INDEX_SUFFIX for name in added}
     differing = {name for name, checksum in actual.items() if checksum != recorded.get(name, checksum)}
@@ -106,5 +106,5 @@ def _find_changed(recorded: dict[str, str], actual: dict[str, str]) -> set[str]:
 
 
 def _get_kernel(name: str) -> str:
-    """Return KERNEL for the name of an index, KERNEL.nbi, or of a file of code, KERNEL.NUMBER.nbc."""
+    """Return KERNEL for the name of an index, KERNEL.nbi, or of a code file, KERNEL.NUMBER.nbc."""
     return name.rsplit(".", 2 if name.endswith(_CODE_SUFFIX) else 1)[0]

@@ -114,7 +114,7 @@ def check_store(usage: Usage, root: Path | None) -> CheckResult:
 def check_keys(root: Path) -> Iterator[CheckResult]:
     """Yield which keys of a system's nodes are damaged or readable by other users.
 
-    Services report themselves if their key is no member's (``check_health_issues``).
+    Services report themselves if their key is not a member's (``check_health_issues``).
     """
     paths = sorted((root / "nodes").glob("*/key"))
     sound = 0

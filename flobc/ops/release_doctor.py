@@ -100,7 +100,7 @@ def check_servers(
     ]
     try:
         output = release.run(pod, command, _SERVERS_S)
-    except FlobcError as error:  # a user's lack of rights is no fault of the release
+    except FlobcError as error:  # a user's lack of rights is not a fault of the release
         level: Level = "warning" if isinstance(error, UsageError) else "problem"
         yield CheckResult(level, "servers and chain", f"not checked: {error}")
         return

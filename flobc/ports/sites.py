@@ -48,7 +48,7 @@ class Assignment:
         datasets: The data that the study may read: the site's path for each folder below DATA. If that path is a file,
             the folder holds it under the folder's name, with the file's suffix.
         has_code: Whether the study brings code of its own.
-        is_job: Whether to run ``JOB`` instead of ``SUPERVISOR``. A job has a name and a folder of its own, and no
+        is_job: Whether to run ``JOB`` instead of ``SUPERVISOR``. A job has a name and its own folder, and no
             Redis, slot, port or metrics. ``Runner.stop`` kills it at once.
     """
 

@@ -116,7 +116,7 @@ def find_agreements(
 ) -> Agreements:
     """Return what the settings say about the ``trainers``, which are in their own order.
 
-    Without ``shards``, the data is loaded if it is needed. **Raises** ParameterError if a name is no trainer's.
+    Without ``shards``, the data is loaded if it is needed. **Raises** ParameterError if a name is not a trainer's.
     """
     keys = [key.public_key for key in trainers]
     names = [] if settings.known_to_differ == NO_TRAINERS else settings.known_to_differ.split(",")

@@ -322,7 +322,7 @@ def _ask_task(task: Task, trainers: int, asked: Given, *, is_private: bool = Fal
 
 
 def _require_no_end(asked: Given) -> None:
-    """Check that nothing depends on the last round of a system, which may run for ever. **Raises** ParameterError."""
+    """Check that nothing depends on the last round of a system, which may run forever. **Raises** ParameterError."""
     if asked.get("dp_epsilon") and not asked.get("dp_noise_multiplier"):
         raise ParameterError(
             "dp_epsilon",

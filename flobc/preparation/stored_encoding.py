@@ -53,7 +53,7 @@ def record_data(root: Path, task: Task, splits: Splits | None) -> None:
     elif has_changed(root, splits):
         logger.warning(
             "The data has changed since the run began. The model keeps its encoding, but the examples are divided "
-            "anew, so it may have trained on some of the test set. Measure it on new data with flobc model evaluate."
+            "again, so it may have trained on some of the test set. Measure it on new data with flobc model evaluate."
         )
 
 

@@ -70,7 +70,7 @@ def require_chain(chain: bytes, header: Header, height: int) -> None:
     """Check that a header belongs to the chain with this id. **Raises** VerificationError, which names ``height``."""
     if header.chain != chain:
         raise VerificationError(
-            height, "CHAIN-1", f"the block is of chain {header.chain.hex()[:12]}, not {chain.hex()[:12]}"
+            height, "CHAIN-1", f"the block belongs to chain {header.chain.hex()[:12]}, not {chain.hex()[:12]}"
         )
 
 

@@ -315,7 +315,7 @@ class ChainMetrics:
             validators = list_all_validators(state.genesis, state.reconfigurations)
             self._names |= build_validator_names(validators, self._annotations)
             for name in ("flobc_validator_loss", "flobc_validator_metric"):
-                self._meter.clear(name)  # those of validators that have left would stay for ever
+                self._meter.clear(name)  # those of validators that have left would stay forever
             for key in state.validators:
                 self._meter.add("flobc_ready_mismatches_total", 0, validator=self._names[key])
         self._described = described

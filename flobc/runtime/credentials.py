@@ -156,7 +156,7 @@ class GrpcAccess(ProxyAccess):
 ACCESS_FIELDS = frozenset(
     name for kind in (KafkaAccess, RedisAccess, GrpcAccess) for name in kind.model_fields if "_" in name
 ) - {"kafka_topic_prefix"}
-"""Names of all settings for authentication. The help text lists these settings in a section of their own."""
+"""Names of all settings for authentication. The help text lists these settings in a separate section."""
 
 
 def validate_access(settings: BaseModel) -> None:

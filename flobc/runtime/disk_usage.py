@@ -76,7 +76,7 @@ def compute_days_left(samples: Sequence[Sample], free_bytes: int) -> float | Non
     """Return in how many days a store is full at its present rate, or None if nothing indicates that it fills up.
 
     This is the time in which the store last grew by ``free_bytes``. Growth that happened at once, such as a copied
-    file, is no rate and does not count.
+    file, is not a rate and does not count.
     """
     now_s, used = samples[-1] if samples else (0.0, 0)
     for since_s, before in reversed(samples[:-1]):

@@ -59,7 +59,7 @@ class BoundedHandler(logging.StreamHandler[TextIO]):
         super().emit(record)
         self._lines += 1
         if self._lines % _LINES_PER_CHECK == 0:
-            with suppress(OSError, ValueError):  # stderr is closed, or is no file
+            with suppress(OSError, ValueError):  # stderr is closed, or is not a file
                 cut_log(self.stream.fileno())
 
 

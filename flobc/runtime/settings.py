@@ -197,7 +197,7 @@ class ExplorerSettings(ProgramSettings):
     ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
     listen: str = Field(default="127.0.0.1:8080", description="address to serve web pages on")
     data: File = Field(default=None, description="directory of the index; default: a temporary one, deleted at the end")
-    names: File = Field(default=None, description='JSON file with names of trainers: {"PUBLIC KEY": "NAME"}')
+    names: File = Field(default=None, description='JSON file with trainer names: {"PUBLIC KEY": "NAME"}')
     sites: File = Field(
         default=None, description='JSON file with sites: {"sites": [[NAME, TRAINER KEY, VALIDATOR KEY]]}'
     )

@@ -30,7 +30,7 @@ class _Watched:
 
 
 class Watchdog:
-    """Watches threads from a thread of its own, until ``stopping`` is set. Calls ``on_hang`` if one of them hangs."""
+    """Watches threads from its own thread, until ``stopping`` is set. Calls ``on_hang`` if one of them hangs."""
 
     def __init__(self, stopping: threading.Event, on_hang: Callable[[FlobcError], None]) -> None:
         self._stopping = stopping

@@ -196,7 +196,7 @@ def build_card(identity: Identity, name: str, certificate: str, address: str, da
 def validate_card(card: Card) -> None:
     """Check a card's fields and signature (STUDY-1). **Raises** DataError."""
     validate_names(card.name)
-    require(all(map(_DATASET.fullmatch, card.datasets)), f"a size on the card of {card.name} is no positive number")
+    require(all(map(_DATASET.fullmatch, card.datasets)), f"a size on the card of {card.name} is not a positive number")
     require(len(card.sizes) == len(card.datasets), f"the card of {card.name} lists a data set twice")
     validate_names(*card.sizes)
     is_signed = verify_signature(card.key, tagged("Card", card.covered), card.signature)

@@ -109,7 +109,7 @@ def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
     require(list(sites) == sorted(set(sites)), "the invited sites must be distinct and sorted")
     cards = {card.name: card for card in version.cards if proposal.dataset in card.sizes}
     for name in sites:
-        require(name in cards, f"{name} is no member with the data set {proposal.dataset}")
+        require(name in cards, f"{name} is not a member with the data set {proposal.dataset}")
     held_out = proposal.held_out
     require(list(held_out) == sorted(set(held_out) & set(sites)), "held-out sites must be invited, distinct and sorted")
     counted = len(sites) - len(held_out)
@@ -179,7 +179,7 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
 def _validate_files(proposal: Proposal) -> None:
     files = proposal.files
     for name, content in files.items():
-        require(name == PROJECT or _SOURCE.fullmatch(name), f"{name[:80]!r} is no Python file in the study's folder")
+        require(name == PROJECT or _SOURCE.fullmatch(name), f"{name[:80]!r} is not a Python file in the study's folder")
         require(name.partition("/")[0].removesuffix(".py") not in PACKAGES, f"{name} would replace a part of FLoBC")
         require(b"\r" not in content, f"{name} has carriage returns, which can hide code on a screen")
         require(_is_utf8(content), f"{name} is not in UTF-8, so Python would read other code than a steward sees")
@@ -187,7 +187,7 @@ def _validate_files(proposal: Proposal) -> None:
     for line in proposal.requirements:
         # With two spaces, a requirement could pass for a file in the digest's listing.
         is_plain = line.isprintable() and line[:1].isalnum() and "  " not in line
-        require(files and is_plain, f"{line[:80]!r} is no package that the code requires")
+        require(files and is_plain, f"{line[:80]!r} is not a package that the code requires")
     digest = compute_listing_digest(files, proposal.requirements) if files else b""
     require(digest == proposal.genesis.code, "the proposal's code is not that of its genesis")
 

@@ -207,7 +207,7 @@ class Report:
 class Heartbeat:
     """A site runs the release ``software`` with the version ``protocol``, and has ``heard`` these nonces (STUDY-24).
 
-    Heartbeats have a topic of their own. ``time_s`` only orders those of one site.
+    Heartbeats have their own topic. ``time_s`` only orders those of one site.
     """
 
     nonce: Digest

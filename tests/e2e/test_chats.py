@@ -158,7 +158,7 @@ def test_chats_without_room_for_an_answer_are_counted(caplog):
 @pytest.mark.parametrize(
     ("line", "option", "message"),
     [
-        ("{", "", "Line 61 of chats.jsonl is no valid JSON"),
+        ("{", "", "Line 61 of chats.jsonl is not valid JSON"),
         ('{"text": "cat"}', "", "Line 61 .* neither messages nor prompt"),
         ('{"messages": [{"from": "human"}]}', "", "each with a role"),
         ('{"messages": []}', "", "needs a list of messages"),

@@ -227,7 +227,7 @@ def test_the_wrappers_of_compiled_modules_are_in_no_name(open_task):
         ("del options['loss']", "", "cannot compute the loss"),
         ("del options['validation']", "", "missing a required.*validation"),
         ("options['metric'] = flobc.ChainMetric('dice', True)", "", "names the metric dice"),
-        ("optimizer.add_param_group({'params': nn.Parameter(torch.ones(1))})", "", "no part of the model"),
+        ("optimizer.add_param_group({'params': nn.Parameter(torch.ones(1))})", "", "not part of the model"),
         ("model[0].requires_grad_(False)", "model.requires_grad_()", "changes 0.weight"),
         (
             "model[0].requires_grad_(False)",

@@ -148,7 +148,7 @@ def test_other_files_beside_results_are_named_and_those_of_macos_ignored(files):
     assert "not checked" not in flobc("verify", "results")
     (files / "results/studies").mkdir()
     said = flobc("verify", "results")
-    assert "results/studies' is no part of the study's results" in said
+    assert "results/studies' is not part of the study's results" in said
     assert "page and tables follow from these reports" in said
 
 
@@ -215,7 +215,7 @@ def test_invalid_params_of_an_old_proposal_neither_run_nor_blind_a_site(files, m
             assert sites["south"].get_answer(name).startswith("waiting" if is_state_lost else "declined: the study has")
             assert name not in sites["south"].runner.starts
     assert "much north genomes" in flobc("study", "show", "--dir", "sites/south")
-    assert "they are of the old protocol version 1" in flobc("study", "show", "much", "--dir", "sites/south")
+    assert "they use the old protocol version 1" in flobc("study", "show", "much", "--dir", "sites/south")
 
 
 def test_an_earlier_layout_keeps_its_bytes_and_gets_todays_defaults(monkeypatch):
@@ -261,5 +261,5 @@ def test_the_version_is_set_in_every_file_that_names_an_image(monkeypatch, tmp_p
     assert "## 99.0.0\n" in changes.values()
     assert any("\nTAG ?= 99.0.0\n" in text for text in changes.values())
     assert not [name for name, text in changes.items() if f":{__version__}" in text or f"{__version__}-cuda" in text]
-    with pytest.raises(ValueError, match="is no version"):
+    with pytest.raises(ValueError, match="is not a version"):
         list(list_changes("v1"))

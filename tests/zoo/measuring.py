@@ -142,7 +142,7 @@ Look here to see whether a model like yours has been trained on a chain.
 Each model below is a tiny configuration of a public package. Three trainers train it on a chain that four validators
 certify, with {SEEDS} seeds. Beside it stands plain federated averaging: a script of ordinary torch with the same first
 model, shards and number of steps. The last column is the mean of the paired differences with its 95 % interval.
-These chains have no server optimiser, because plain averaging has none. The figures are of FLoBC {__version__}.
+These chains have no server optimiser, because plain averaging has none. The numbers are from FLoBC {__version__}.
 
 `make zoo` also checks each of them: one, two and three workers make the same chain, the chain verifies from its
 genesis on, and the exported model loads strictly into the plain module and scores the same.

@@ -20,7 +20,7 @@ from tools.dashboards.layout import (
 SHARED = 'store!="disk"'
 OWN_DISK = 'store="disk"'
 DISK = "disk of {{job}} {{instance}}"
-"""All ledgers measure the same Redis and Kafka, but each service has a disk of its own."""
+"""All ledgers measure the same Redis and Kafka, but each service has its own disk."""
 
 
 def get_used_share(stores: str) -> str:

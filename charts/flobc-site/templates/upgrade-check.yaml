@@ -21,7 +21,7 @@ spec:
     {{- $beside := include "site.beside" (dict "root" . "labels" (omit (include "site.selector" $ids | fromYaml) "app.kubernetes.io/component")) | fromYaml }}
     {{- $pod := include "site.pod" (merge (dict "sidecar" "none" "affinity" $beside) $ids) | fromYaml }}
     {{- if and $beside ((lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name)).spec).nodeName }}
-    {{- /* The volume is on the site's present node, also if the new values move the site, or that node is cordoned. */}}
+    {{- /* The volume is on the site's present node, even if the new values move the site, or that node is cordoned. */}}
     {{- $_ := unset $pod.spec "nodeSelector" }}
     {{- $_ := set $pod.spec "affinity" $beside }}
     {{- $_ := set $pod.spec "tolerations" (list (dict "operator" "Exists")) }}

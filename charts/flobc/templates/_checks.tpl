@@ -367,7 +367,7 @@
 {{- fail "kafka.external.oauth is set, but kafka.external.saslMechanism is not OAUTHBEARER; set it, or omit oauth." -}}
 {{- end -}}
 {{- else if eq (empty $oauth.tokenUrl) (empty $oauth.audience) -}}
-{{- fail "kafka.external.saslMechanism is OAUTHBEARER, which needs one source of tokens; set either kafka.external.oauth.tokenUrl or kafka.external.oauth.audience." -}}
+{{- fail "kafka.external.saslMechanism is OAUTHBEARER, which needs one token source; set either kafka.external.oauth.tokenUrl or kafka.external.oauth.audience." -}}
 {{- else if and (or $oauth.scope $oauth.ca.existingSecret) (not $oauth.tokenUrl) -}}
 {{- fail "kafka.external.oauth.scope and .ca apply only to kafka.external.oauth.tokenUrl; omit them." -}}
 {{- end -}}

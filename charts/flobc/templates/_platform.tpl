@@ -163,7 +163,7 @@ helm.sh/hook-output-log-policy: hook-failed
 {{- toYaml $objects -}}
 {{- end -}}
 
-{{/* Refuses entries of extraObjects that are no objects. */}}
+{{/* Refuses entries of extraObjects that are not objects. */}}
 {{- define "flobc.checkObjects" -}}
 {{- range $index, $_ := include "flobc.extraObjects" . | fromYamlArray -}}
 {{- if not (and .apiVersion .kind (kindIs "map" .metadata) (.metadata).name) -}}
@@ -178,7 +178,7 @@ helm.sh/hook-output-log-policy: hook-failed
 {{- range $key, $labels := . -}}
 {{- range $label, $_ := $labels -}}
 {{- if regexMatch `^(app\.kubernetes\.io/(name|instance|component)|flobc/.*)$` $label -}}
-{{- fail (printf "%s contains %s, by which the chart finds its pods; use a label of your own, such as example.org/%s." $key $label (base $label)) -}}
+{{- fail (printf "%s contains %s, by which the chart finds its pods; use your own label, such as example.org/%s." $key $label (base $label)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

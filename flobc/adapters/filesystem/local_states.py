@@ -1,4 +1,4 @@
-"""Files that are never published: the trainers' own states, and the results of evaluations that steer trainings.
+"""Files that are never published: the trainers' own states, and the evaluation results that steer trainings.
 
 Each training stores its state in a file that is named after its round and its number within the round. A training reads
 the newest file of an *earlier* training. So a training that is repeated after a crash starts from the same state and

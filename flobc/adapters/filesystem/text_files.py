@@ -41,7 +41,7 @@ def load_text(path: Path, what: str, page: str) -> str:
 def load_json(path: Path, read: Callable[[Any], T], advice: str) -> T | None:
     """Return what ``read`` makes of the data in a JSON file, or None if there is no such file.
 
-    **Raises** DataError, which ends with ``advice``, if the file is no JSON or ``read`` fails on its data.
+    **Raises** DataError, which ends with ``advice``, if the file is not JSON or ``read`` fails on its data.
     """
     data = read_regular(path, _MAX_JSON_BYTES)
     try:

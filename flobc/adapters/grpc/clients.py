@@ -319,7 +319,7 @@ class LedgerClient:
 
         def attempt(stub: LedgerStub) -> bytes:
             data = download_object(partial(stub.GetGenesis, request), self._stream_s)
-            if not has_other_version(data):  # that is no wrong answer, and the other replicas would give the same
+            if not has_other_version(data):  # that is not a wrong answer, and the other replicas would give the same
                 decode_answer(Genesis, data)
             return data
 

@@ -49,7 +49,7 @@ def ensure_topic(
 ) -> None:
     """Create a topic. If it exists already, check its settings. Like all names here, ``name`` lacks the prefix.
 
-    Kafka must keep records for at least ``retention_s``, or for ever if it is None. Without ``is_exact``, another
+    Kafka must keep records for at least ``retention_s``, or forever if it is None. Without ``is_exact``, another
     number of partitions is accepted too.
 
     **Raises** UsageError that names all needed settings that are wrong or that Kafka refuses, or if the topic exists
@@ -73,7 +73,7 @@ def _create(
 ) -> None:
     """Create a topic with ``COPIES`` copies, or with one on each broker if there are fewer."""
     try_out = partial(_request_topic, admin, settings, topic, is_trial=True)
-    # A topic that is created while brokers are away would keep too few copies for ever. So the cluster's own default
+    # A topic that is created while brokers are away would keep too few copies forever. So the cluster's own default
     # counts too: this trial fails until enough brokers have registered, and then tells the default.
     default = try_out(NewTopic(counts[0], BROKERS_CHOICE)).copies
     copies = min(COPIES, max(default, len(admin.describe_cluster()["brokers"])))

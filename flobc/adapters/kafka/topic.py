@@ -1,7 +1,7 @@
 """A topic in Kafka. Readers keep their positions themselves, without a consumer group.
 
 The library gives up an answer that is not complete within its timeout, and then requests the same records again. On a
-slow link it would do so for ever. So if bytes arrive for a whole timeout but no records do, the reader opens a consumer
+slow link it would do so forever. So if bytes arrive for a whole timeout but no records do, the reader opens a consumer
 that requests less at a time and waits twice as long. Timeouts stay short on fast links, where they are needed to notice
 a broker that hangs.
 """

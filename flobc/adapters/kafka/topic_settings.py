@@ -69,7 +69,7 @@ class Setting:
 
 
 def list_settings(retention_s: float | None) -> list[Setting]:
-    """Return the settings of a topic that keeps records for at least ``retention_s``, or for ever if it is None."""
+    """Return the settings of a topic that keeps records for at least ``retention_s``, or forever if it is None."""
     return [
         Setting("cleanup.policy", ("delete",), is_required=True),
         *(_list_permanent_settings() if retention_s is None else _list_expiring_settings(to_ms(retention_s))),

@@ -1,4 +1,4 @@
-"""Runs each study of a site in a pod of its own.
+"""Runs each study of a site in its own pod.
 
 The site's chart renders a template with all that is the same for every study: image, resources, security settings. This
 module adds what belongs to one study: its two folders, its data sets and its port. A pod's name follows from its

@@ -94,7 +94,7 @@ CHAIN = (
     Metric("flobc_validators", "Validators in force."),
     Metric("flobc_quorum", "How many validators must agree."),
     Metric("flobc_validators_heard", "Validators that sent a vote, ready or seal in the last five rounds."),
-    Metric("flobc_validators_absent", "Validators that missed the last pass of scoring. Passes do not wait for them."),
+    Metric("flobc_validators_absent", "Validators that missed the last scoring pass. Passes do not wait for them."),
     Metric("flobc_validators_unconfirmed", "New validators for whose start a scheduled plan waits."),
     Metric("flobc_log_recovered_height", "The block from which the chain continued after its log was lost, or 0."),
     Metric("flobc_seals_total", "Seals in certificates, by validator.", ("validator",)),

@@ -65,7 +65,7 @@ class ChainReader(ABC):
     is now.
 
     Nothing that a reader returns is trusted; ``verify_chain`` checks it. Every method that reads raises DataError if
-    the data is damaged, and TransientError if a server does not answer. Data that is not stored is no error.
+    the data is damaged, and TransientError if a server does not answer. Data that is not stored is not an error.
 
     Args:
         name: where the chain is stored, for messages.
@@ -160,7 +160,7 @@ class ChainReader(ABC):
         return LightClient(self.genesis, self.find_reconfiguration)
 
     def find_reconfiguration(self, height: int) -> CertifiedHeader | None:
-        """Return the unchecked reconfiguration at this height, also if it is newer than this snapshot, or None."""
+        """Return the unchecked reconfiguration at this height, even if it is newer than this snapshot, or None."""
         if self.checkpoint is not None and height < self.checkpoint.height:
             return self.checkpoint.find_reconfiguration(height)
         block = self.block(height) if height <= self.height else self.read_block(height)

@@ -44,7 +44,7 @@ class LedgerReader(ChainReader):
         tls: the files for mutual TLS, or None for plain connections.
         genesis: the trusted genesis. By default a ledger's is used; then compare the chain id with one that you trust.
         ledger: the client to use, which this reader closes. By default, a new client connects to ``addresses``.
-        pages: a second client for ``read_block``; see ``watch_ledgers``. With it, the snapshot is of height 0.
+        pages: a second client for ``read_block``; see ``watch_ledgers``. With it, the snapshot has height 0.
 
     **Raises** TransientError if no ledger answers; DataError if the ledgers' genesis is invalid; UsageError if a TLS
     file cannot be read.
@@ -262,7 +262,7 @@ class KafkaLogReader(ChainReader):
         return self._fetch(digest)
 
     def _open_again(self) -> ChainReader:
-        raise UsageError(f"The log at {self.name} has no blocks to follow; give the addresses of ledgers.")
+        raise UsageError(f"The log at {self.name} has no blocks to follow; give the ledger addresses.")
 
     def close(self) -> None:
         """Close the connection to the log."""

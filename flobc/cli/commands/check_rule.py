@@ -15,7 +15,7 @@ from flobc.research.experiments import rule_check
 @argument("rule", text("a rule", metavar="RULE"))
 @option("--kind", choice("aggregator", "trust", "sync"), "the parameter that the rule is for", default="aggregator")
 def check_rule(rule: str, kind: str, console: Console) -> None:
-    """Try whether a rule of your own gives the same bits in other processes, with threads, and on older processors.
+    """Check whether your own rule gives the same bits in other processes, with threads, and on older processors.
 
     RULE is module:object or file.py:object, with its arguments. Compare the fingerprint between the machines of all
     validators.

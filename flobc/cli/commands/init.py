@@ -70,7 +70,7 @@ The task needs FLoBC's extra `torch`. If it is missing, `flobc run` prints the c
 `python -m pytest` trains for three rounds and checks the accuracy.
 
 Next steps: `flobc run task.py --partition dirichlet:0.5` gives each trainer another mix of labels.
-`flobc up --task task.py --dir chain` starts each node as a service of its own.
+`flobc up --task task.py --dir chain` starts each node as a separate service.
 """
 _FILES = {
     "task.py": _TASK,

@@ -150,7 +150,7 @@ def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, c
 
 
 def read_source(root: Path | None) -> DataSource | None:
-    """Return where a run's data is, or None for a chain that is no run on this machine."""
+    """Return where a run's data is, or None for a chain that is not a run on this machine."""
     if root is None or not is_run_directory(root):
         return None
     settings = load_settings(root, load_genesis(root).params)

@@ -63,7 +63,7 @@ def search_attacks(
     own: OwnData,
     console: Console,
 ) -> None:
-    """Search the options of attacks for the one that harms a chain most, and write a report.
+    """Search the attack options for the one that harms a chain most, and write a report.
 
     The options of flobc run describe the chain. They replace the values in SCENARIO.yaml. See
     `flobc docs attack-search`.

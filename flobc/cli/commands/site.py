@@ -92,7 +92,7 @@ def _choose_sizes(
     for name, _, value in (item.partition("=") for item in given):
         if name not in paths:
             raise UsageError(
-                f"--size names {name!r}, which is no data set of this site; write for example patients=1200."
+                f"--size names {name!r}, which is not a data set of this site; write for example patients=1200."
             )
         stated[name] = 0 if value == NO_SIZES else whole(1, 10**15).read(f"The size of {name}", value)
     sizes = {}

@@ -107,7 +107,7 @@ def verify(
 
 def _require_alone(locations: Sequence[ChainLocation]) -> None:
     if len(locations) > 1:
-        raise UsageError("The folder of a model or study is no part of a chain; verify it alone, without --release.")
+        raise UsageError("The folder of a model or study is not part of a chain; verify it alone, without --release.")
 
 
 def _print_report(
@@ -231,7 +231,7 @@ def _answering_failure(console: Console) -> Iterator[None]:
 
 
 def describe_rejected(count: int) -> str:
-    """Return how many records of the log were rejected, and why this is no fault."""
+    """Return how many records of the log were rejected, and why this is not a fault."""
     if not count:
         return "none rejected"
     return f"{count} rejected without effect; most came after a quorum had already decided, which is normal"

@@ -52,7 +52,7 @@ def parse_chat(record: Any, place: str, *, needs_answer: bool = True) -> Chat:
     messages = prompt + rest
     answers = [
         index
-        for index in range(max(1, len(prompt)), len(messages))  # nothing precedes a greeting, so it is no answer
+        for index in range(max(1, len(prompt)), len(messages))  # nothing precedes a greeting, so it is not an answer
         if messages[index]["role"] == "assistant" and messages[index].get("weight") != 0
     ]
     if needs_answer and not answers:
@@ -100,7 +100,7 @@ def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[Chat
             try:
                 record = json.loads(text)
             except (ValueError, RecursionError) as error:
-                raise DataError(f"{place} is no valid JSON; write each chat on one line, as {_EXAMPLE}.") from error
+                raise DataError(f"{place} is not valid JSON; write each chat on one line, as {_EXAMPLE}.") from error
             lines.append(ChatLine(text, record, parse_chat(record, place, needs_answer=needs_answer), file.stem))
     return lines
 

@@ -34,14 +34,14 @@ Result = TypeVar("Result")
 
 MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
 NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
-"""In a column of texts, words such as "none" are a value like any other."""
+"""In a text column, words such as "none" are a value like any other."""
 FREE_TEXT = "different in nearly every row, as names and free text are"
 CONSTANT = "the same in every row"
 EMPTY = "empty"
 GROUPED = "named by --group-by"
 """A column with this reason also decides how rows are divided, wherever the encoding is used."""
 MAX_VALUES = 50
-"""Number of frequent values of a category that get a column of their own."""
+"""Number of frequent values of a category that get their own column."""
 _MOSTLY = 0.9
 """If this share of the cells are numbers, and there are many different ones, the other cells are mistakes."""
 _FEW = 10

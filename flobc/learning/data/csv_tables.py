@@ -23,7 +23,7 @@ from flobc.text.did_you_mean import suggest
 
 _DELIMITERS = ",;\t|"
 _NUMBERING = re.compile(r"unnamed: ?\d+|(.*[ _.-])?(id|index|row|row ?number|nr|no)", re.IGNORECASE)
-"""Usual names of columns that only number the rows."""
+"""Usual column names that only number the rows."""
 _INDEX = re.compile(r"unnamed: ?0|__index_level_\d+__", re.IGNORECASE)
 """Names that pandas gives to row numbers in ``.csv`` and Parquet files. After ``concat``, some numbers occur twice."""
 _FEW_ROWS = 10

@@ -52,7 +52,7 @@ def list_folder(folder: Path, partition_by: str = "") -> list[ImageFile]:
         ]
     if partition_by != BY_FOLDER:
         raise DataError(
-            f"{folder.name} is no table, so it has no column {partition_by!r}; if each site has a folder of its own, "
+            f"{folder.name} is not a table, so it has no column {partition_by!r}; if each site has its own folder, "
             f"use --partition-by {BY_FOLDER}."
         )
     listed = []

@@ -109,7 +109,7 @@ class DataOptions:
     ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
     Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
     ``drop``; an item may be several names with commas between them. A table that ``is_partial`` only contributes to
-    a common schema, so it may have a single class. ``split_by`` is a column of times; the newest rows are tested.
+    a common schema, so it may have a single class. ``split_by`` is a time column; the newest rows are tested.
     Only rows that meet all criteria in ``where`` are used.
 
     For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
@@ -201,9 +201,7 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         if data_options.encode_picture is not None:
             raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
         if data_options.partition_by:
-            raise DataError(
-                f"{path.name} holds arrays, which have no columns; give each site a file of its own instead."
-            )
+            raise DataError(f"{path.name} holds arrays, which have no columns; give each site its own file instead.")
         if data_options.size:
             raise DataError(f"{path.name} holds arrays, which are not scaled; leave out --image-size.")
         return _load_arrays(path.name, files, data_options.encoding)
@@ -257,9 +255,9 @@ def _find_part(file: Path) -> str:
 
 def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
     if data_options.encoding is not None and data_options.encoding.get("format") != ARRAYS:
-        raise DataError(f"{path.name} is no table, but the model was trained on one; give it a table.")
+        raise DataError(f"{path.name} is not a table, but the model was trained on one; give it a table.")
     if data_options.schema is not None:
-        raise DataError(f"{path.name} is no table, so it cannot be encoded by a schema; leave out --schema.")
+        raise DataError(f"{path.name} is not a table, so it cannot be encoded by a schema; leave out --schema.")
     for option, value in (
         ("--group-by", data_options.group_by),
         ("--split-by", data_options.split_by),
@@ -268,7 +266,7 @@ def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
         ("--text", data_options.text),
     ):
         if value:
-            raise DataError(f"{path.name} is no table, so it has no columns; leave out {option}.")
+            raise DataError(f"{path.name} is not a table, so it has no columns; leave out {option}.")
 
 
 def count_groups(path: Path, data_options: DataOptions) -> int:

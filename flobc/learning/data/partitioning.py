@@ -103,7 +103,7 @@ def parse_scheme(text: str) -> ShardScheme:
     """
     name, colon, argument = text.partition(":")
     if name.lower().replace("-", "").replace("_", "") == "noniid":
-        raise UsageError(f"Shards can differ in several ways, so {name} is no scheme; try dirichlet:0.5 or label:2.")
+        raise UsageError(f"Shards can differ in several ways, so {name} is not a scheme; try dirichlet:0.5 or label:2.")
     if name not in _NAMES:
         raise UsageError(f"There is no shard scheme {name!r}{suggest(name, _NAMES)} Use one of {', '.join(_NAMES)}.")
     if name in _PLAIN:

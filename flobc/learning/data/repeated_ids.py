@@ -101,7 +101,7 @@ def describe_repeated_ids(
 
 
 def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
-    """Return the column that most likely identifies persons, also if it is dropped; or an empty text.
+    """Return the column that most likely identifies persons, even if it is dropped; or an empty text.
 
     Of the columns that are declared or named so, the one with the fewest values is the cautious choice. Of other ids
     and names that repeat, it is the one with the most, because the rest are rather doctors or wards.

@@ -85,7 +85,7 @@ class TaskUri:
     - ``size``: the size of images in pixels.
     - ``model``: the name of the model. A name with a slash is a pretrained model, on the hub or in a folder.
     - ``group_by``: the column whose rows with one value stay together in training, validation or test.
-    - ``split_by``: the column of times. The oldest rows are for training, and the newest for the test.
+    - ``split_by``: the time column. The oldest rows are for training, and the newest for the test.
     - ``drop``: the columns not to learn from. The name may have this option several times.
     - ``class_weight``: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
     - ``text``: the column that a pretrained model reads.

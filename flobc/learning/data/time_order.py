@@ -60,7 +60,7 @@ def _parse_times(table: Table, name: str) -> Numbers:
     column = recognise_kind(table, name)
     if column.kind in ("date", "number"):
         return read_numbers(column, table)
-    return parse_numbers(cells, table.decimal)  # row numbers are no numeric inputs, but they have an order
+    return parse_numbers(cells, table.decimal)  # row numbers are not numeric inputs, but they have an order
 
 
 def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | None) -> list[Indices]:
@@ -79,7 +79,7 @@ def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | N
         values, older = np.unique(np.sort(times[free]), return_index=True)
         if len(values) <= len(wanted):
             raise DataError(f"--split-by needs at least {len(wanted) + 1} different times, but finds {len(values)}.")
-        # Each earlier part needs a time of its own.
+        # Each earlier part needs its own time.
         start = values[len(wanted) + np.abs(len(free) - older[len(wanted) :] - size).argmin()]
         parts[wanted.pop()] = free[times[free] >= start]
         free = free[times[free] < start]

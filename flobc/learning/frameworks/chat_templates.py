@@ -114,7 +114,7 @@ def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *
             f"{tokenizer.name_or_path} has no chat template; choose a model for chats, whose name often ends in "
             "Instruct, or give each line a prompt and a completion as plain texts."
         )
-    # These are no variables of the template: they would replace it, or change how it is applied.
+    # These are not variables of the template: they would replace it, or change how it is applied.
     reserved = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
     if refused := (chat.options.keys() & reserved) - {"tools", "documents"}:
         raise DataError(

@@ -166,7 +166,7 @@ def _warn_once(functions: str) -> None:
     logger.warning(
         "The task calls %s in training. FLoBC mixes such seeds with the trainer's secret, so that others cannot "
         "compute noise. If the task divides its data by this seed, it now trains on its validation rows too. For "
-        "numbers that must never change, use a generator of their own, such as numpy.random.default_rng(0).",
+        "numbers that must never change, use their own generator, such as numpy.random.default_rng(0).",
         functions,
     )
 

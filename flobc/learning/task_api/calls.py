@@ -99,12 +99,12 @@ def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
 
 
 def describe_missing_feedback(task: object) -> str | None:
-    """Return a warning if services would not give ``task`` the results of evaluations that it uses."""
+    """Return a warning if services would not give ``task`` the evaluation results that it uses."""
     receiver = task.get_feedback_receiver() if has_capability(task, FeedbackTask) else None
     if receiver is None:
         return None
     return (
-        f"With separate services, {receiver} gets no results of evaluations, because no service has all trainers' "
+        f"With separate services, {receiver} gets no evaluation results, because no service has all trainers' "
         "data. Whatever it derives from them keeps its first value; only flobc run provides them."
     )
 

@@ -91,7 +91,7 @@ class PartitionedTask(Protocol):
 class ProcessTask(Protocol):
     """A partitioned task that keeps a process running for each node, as a script does.
 
-    Its ``train`` is no pure function: each call with a trainer's shard continues that trainer's loop.
+    Its ``train`` is not a pure function: each call with a trainer's shard continues that trainer's loop.
     """
 
     def assign_node(self, role: str, index: int, launcher: str) -> None:

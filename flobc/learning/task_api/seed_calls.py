@@ -111,7 +111,7 @@ def _wrapping() -> Iterator[None]:
         yield
     finally:
         for namespace, name, function, wrapper in names:
-            if namespace.get(name) is wrapper:  # torch's compiler adds a wrapper of its own when it is imported
+            if namespace.get(name) is wrapper:  # torch's compiler adds its own wrapper when it is imported
                 namespace[name] = function
 
 

@@ -31,7 +31,7 @@ class TrainSettings:
     """How a trainer trains locally, for either ``epochs`` passes or ``steps`` batches.
 
     Args:
-        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts anew in each round. ``own`` states that the task's
+        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts over in each round. ``own`` states that the task's
             code chooses optimizer, rate and schedule, as a script or a ``LightningModule`` does.
         learning_rate: The local learning rate, above 0.
         momentum: The momentum of ``sgd``.

@@ -116,7 +116,7 @@ class ChatTask(DataTask):
         self._scored = scored = scored if scored[0] == digest else (digest, {})
         known = scored[1]
         keys = [examples[row : row + 1].digest() for row in range(len(examples))]
-        if not known.keys() >= set(keys):  # all anew, because the last bits depend on which chats share a pass
+        if not known.keys() >= set(keys):  # all again, because the last bits depend on which chats share a pass
             with self._explained(examples):
                 module = self._replica(vector, examples, seed=0).module.eval()
                 known = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
@@ -130,7 +130,7 @@ class ChatTask(DataTask):
         return {"loss": evaluation.loss, "accuracy": accuracy}
 
     def predict_outcomes(self, vector: Vector, examples: Examples) -> None:
-        """Return None, because an answer is no single outcome."""
+        """Return None, because an answer is not a single outcome."""
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
         """Return nothing. Any language model is better than a constant token, so comparing is not worth a pass."""
@@ -195,7 +195,7 @@ class ChatTask(DataTask):
         module: Any
         module, drawn = self._checkpoint.load_model()
         if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
-            raise UsageError(f"{self._options.model} is no complete model that writes text; choose one for chats.")
+            raise UsageError(f"{self._options.model} is not a complete model that writes text; choose one for chats.")
         self._skips_prompts = _KEPT in inspect.signature(module.forward).parameters
         if tuning.method != ALL_WEIGHTS:
             lora = import_library("peft").LoraConfig(

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def read_exported_encoding(path: Path) -> dict[str, Any]:
-    """Return how an exported model's data is encoded. **Raises** DataError if ``path`` is no such export."""
+    """Return how an exported model's data is encoded. **Raises** DataError if ``path`` is not such an export."""
     from safetensors import safe_open  # noqa: PLC0415 - only needed here
 
     try:

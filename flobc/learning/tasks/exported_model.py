@@ -35,7 +35,7 @@ class ExportedModel:
 
     The folder of a pretrained model needs nothing else. Its file needs the base model's configuration and tokenizer.
 
-    **Raises** DataError if ``path`` is no such export.
+    **Raises** DataError if ``path`` is not such an export.
     """
 
     def __init__(self, path: Path) -> None:

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Predictions:
-    """The inputs as columns of text, and for each row the predicted label.
+    """The inputs as text columns, and for each row the predicted label.
 
     ``probabilities`` has each class's probability in each row, by the name of the class. It is None for numbers.
     """
@@ -63,7 +63,7 @@ def predict(model: Path, data: Path) -> Predictions:
     table = read_tables(data)
     outputs = exported.score_rows(encoding.encode(table))
     label = encoding.label
-    # The label is no input, so its cells may be anything.
+    # The label is not an input, so its cells may be anything.
     features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
     changes = encoding.describe_changes(table)
     for warning in describe_left_out(data) + compare_with_schema(features, encoding, "the training data") + changes:

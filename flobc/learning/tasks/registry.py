@@ -133,7 +133,7 @@ def get_task(text: str) -> Task:
     if ":" in text and (suggest(name, shipped_names()) == "." or name in sys.modules or find_code(name, Path.cwd())):
         return _import_task(name, rest, Path.cwd())
     if text and Path(text).exists():
-        raise UsageError(f"{text!r} is no task but a path; to train on your own data, use --data {text}.")
+        raise UsageError(f"{text!r} is not a task but a path; to train on your own data, use --data {text}.")
     raise UsageError(
         f"There is no task {text!r}{suggest(name, shipped_names())} "
         f"Choose one of {', '.join(_SHIPPED)}, or give your own file, such as mine.py or package.module:object, or a "

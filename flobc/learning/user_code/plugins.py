@@ -74,7 +74,7 @@ def require_code(source: str, directory: Path | None = None) -> Code:
     code = find_code(module, directory or Path.cwd())
     if code is None:
         raise UsageError(
-            f"There is no file for {source}; put the plug-in into a file of its own, and run this in that file's "
+            f"There is no file for {source}; put the plug-in into its own file, and run this in that file's "
             "folder, or give its path as folder/file.py:object."
         )
     return code

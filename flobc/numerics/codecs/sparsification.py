@@ -5,7 +5,7 @@ kept coordinate is an *entry*. An entry has a sign and one of the block's two *l
 are stored by the Elias-Fano method: the low bits of each position as they are, and the high bits as gaps in a bitmap.
 At the density 1/16, an entry takes one byte in all, and a coordinate 0.51 bits.
 
-A block always has the same size, also if it has fewer than k entries. So a receiver knows the length of a payload in
+A block always has the same size, even if it has fewer than k entries. So a receiver knows the length of a payload in
 advance, and the length of an encrypted payload reveals nothing.
 
 What the codec leaves out is the *residual*. The sender adds it to its next update (error feedback).

@@ -26,7 +26,7 @@ KEEP = {
     "argocd.argoproj.io/compare-options": "IgnoreExtraneous",
 }
 """Annotations of what a Job stores. Argo CD may take each object with the release's label for one of its own. It would
-then prune the keys, or call the release out of sync for ever, because no manifest contains them."""
+then prune the keys, or call the release out of sync forever, because no manifest contains them."""
 ANSWER_S = 30
 RETRY_S = 1.0
 

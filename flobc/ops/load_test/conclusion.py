@@ -111,7 +111,10 @@ def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> 
 
 
 def _estimate_change(few: Sequence[Measurement], many: Sequence[Measurement]) -> Estimate | None:
-    """Return the relative change of the throughput. Pairs are of one repeat, because a chain changes as it trains."""
+    """Return the relative change of the throughput.
+
+    Pairs come from one repeat, because a chain changes as it trains.
+    """
     base = {each.repeat: each.updates_per_s for each in few if each.decided}
     changes = [each.updates_per_s / base[each.repeat] - 1 for each in many if each.repeat in base]
     return estimate_mean(changes, (-1.0, math.inf)) if changes else None

@@ -310,7 +310,7 @@ def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
     if not is_equal_work(passes):
         return (
             f"{words} The steps are not comparable, because their rounds had {min(passes):.2g} to {max(passes):.2g} "
-            "passes of scoring, as happens when a model converges. Measure a chain with --max-regression 0%."
+            "scoring passes, as happens when a model converges. Measure a chain with --max-regression 0%."
         )
     if fit is None:
         return f"{words} Too few points to find the saturating ratio: it takes three different numbers of trainers."

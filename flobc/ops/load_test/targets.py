@@ -69,7 +69,7 @@ def restoring(scaler: Scaler, say: Say, timeout_s: float) -> Iterator[None]:
 class OwnSystem:
     """Starts a new system in ``root``, and measures all steps on its one chain.
 
-    Its genesis has the plan's largest numbers of trainers and validators, so each node keeps a shard of its own.
+    Its genesis has the plan's largest numbers of trainers and validators, so each node keeps its own shard.
     """
 
     name = "a system of its own on this machine"
@@ -132,7 +132,7 @@ class RunningSystem(_ExistingSystem):
 
     def __init__(self, root: Path, plan: LoadPlan, say: Say) -> None:
         self.name = f"the system in {root}"
-        load_plan(root)  # a run is no system
+        load_plan(root)  # a run is not a system
         self._scaler = LocalScaler(root)
         self._root = root
         self._plan = plan

@@ -20,8 +20,8 @@ from flobc.protocol.sync_schemes import get_oldest_base
 def apply_forget(state: ChainState, record: Forget) -> ChainState:
     """Add a member's request to forget updates (PRIV-9).
 
-    **Raises** RemoteProtocolError if updates are not encrypted, if the sender is no member, or if the request concerns
-    updates of later blocks or no more updates than the sender's last one.
+    **Raises** RemoteProtocolError if updates are not encrypted, if the sender is not a member, or if the request
+    concerns updates of later blocks or no more updates than the sender's last one.
     """
     core = state.core
     require_encryption(state, "PRIV-9")

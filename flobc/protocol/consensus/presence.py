@@ -56,7 +56,7 @@ def is_applicable(state: ChainState, record: Presence) -> bool:
 def apply_presence(state: ChainState, record: Presence) -> ChainState:
     """Let a trainer leave or return (SYNC-22 to SYNC-24).
 
-    **Raises** RemoteProtocolError if the sender is no trainer, or if the record is outdated or changes nothing.
+    **Raises** RemoteProtocolError if the sender is not a trainer, or if the record is outdated or changes nothing.
     """
     core = state.core
     if not is_applicable(state, record):

@@ -84,7 +84,7 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
     validate_validators(plan.configuration.validators, trainers, "plan")
     if not can_decide(state, plan):
         raise UsageError(
-            "The plan keeps so many convicted validators, whose votes do not count, that the others are no quorum; "
+            "The plan keeps so many convicted validators, whose votes do not count, that the others are not a quorum; "
             "remove them, or add validators."
         )
     if params.secure_aggregation and params.sync.min_updates < state.params.sync.min_updates:

@@ -58,7 +58,7 @@ def get_reading_duties(state: ChainState, validator: bytes, newest: bytes, forgo
 def find_oldest_number(state: ChainState, validator: bytes) -> int:
     """Return the number of the oldest reading key that an update may still need. All older ones can be deleted.
 
-    If the validator has left and is no recipient any more, this is above the numbers of all its keys.
+    If the validator has left and is not a recipient any more, this is above the numbers of all its keys.
     """
     entries = state.core.reading_keys.get(validator, ())
     return entries[0].number if entries else get_next_number(state, validator)

@@ -1,4 +1,4 @@
-"""Compute what attackers with full knowledge know, above all the honest trainers' updates."""
+"""Compute what attackers with full knowledge know, especially the honest trainers' updates."""
 
 from __future__ import annotations
 

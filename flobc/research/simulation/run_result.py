@@ -181,7 +181,9 @@ class RunResult:
         """
         last = self.state.height if last is None else last
         if not 1 <= first <= last <= self.state.height:
-            raise UsageError(f"The run has the blocks 1 to {self.state.height}; {first} to {last} is no range of them.")
+            raise UsageError(
+                f"The run has the blocks 1 to {self.state.height}; {first} to {last} is not a range of them."
+            )
         statement = read_statement(self.open_chain(), first, last)
         if statement.missing:
             raise NotFoundError(describe_range(statement))
@@ -217,7 +219,7 @@ class RunResult:
 
     @property
     def site_table(self) -> SiteTable | None:
-        """The part of ``sites`` that the blocks certify, as an object; None if the trainers are no sites."""
+        """The part of ``sites`` that the blocks certify, as an object; None if the trainers are not sites."""
         return self._watch.build_table(self.state.genesis.metric_name)
 
     @cached_property

@@ -103,7 +103,7 @@ class Recorder(Observer):
         """Call the callbacks with the row of the round. Return True if one of them ends the run."""
         ends = [self._observer.on_test(report)]
         round_row = self._rounds.get(report.height)
-        if round_row is not None:  # the first test is of a model that this run did not train
+        if round_row is not None:  # the first test measures a model that this run did not train
             row = build_history_row(round_row.block, report, round_row.seconds)
             ends += [is_true(callback(dict(row))) for callback in self._callbacks]
             del row["height"]

@@ -86,7 +86,7 @@ def _read_schema(schema: bytes) -> TableEncoding | None:
     try:
         return read_encoding(json.loads(schema), "The study's schema") if schema else None
     except ValueError as error:
-        raise DataError(f"The study's schema is no JSON ({error}).") from error
+        raise DataError(f"The study's schema is not JSON ({error}).") from error
 
 
 def _release_flow(flow: Flow, min_patients: int) -> Flow:

@@ -1,6 +1,6 @@
 """The statistics that one site reports, in fixed, bounded and finite fields (RESULTS-2).
 
-All counts are of patients, and None stands for a hidden one. Another site may have written the statistics, so every
+All counts refer to patients, and None stands for a hidden one. Another site may have written the statistics, so every
 assumption of the results page is checked here.
 """
 

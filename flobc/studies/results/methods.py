@@ -86,7 +86,7 @@ def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...
 
 def _describe_layers(genesis: Genesis) -> list[str]:
     shapes = [each.shape for each in genesis.model.tensors if each.kind == "train" and len(each.shape) > 1]
-    # The default model of images has convolutions, which a list of widths does not describe.
+    # The default image model has convolutions, which a list of widths does not describe.
     if len(shapes) < 2 or any(len(shape) != 2 for shape in shapes):
         return []
     hidden = " and ".join(str(shape[0]) for shape in shapes[:-1])

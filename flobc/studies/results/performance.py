@@ -40,7 +40,7 @@ _MOST_RESAMPLES = 100
 _RESAMPLING_BUDGET = 10**9
 """Resamples times examples times weights. A dense model needs about a second for this."""
 _DEFINED = 0.9
-"""If a smaller share of the resamples defines a metric, their spread is no standard error."""
+"""If a smaller share of the resamples defines a metric, their spread is not a standard error."""
 
 Statistics = dict[MetricName, Statistic]
 

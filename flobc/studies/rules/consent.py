@@ -316,7 +316,7 @@ def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: 
 
 
 def approve_data(state: SiteState, study_id: bytes, shown: Iterable[Check]) -> SiteState:
-    """Return the state in which a study may use the data that passes its next check, also if it has started.
+    """Return the state in which a study may use the data that passes its next check, even if it has started.
 
     The steward accepts the warnings of the checks ``shown``.
     """

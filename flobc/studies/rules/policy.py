@@ -128,7 +128,7 @@ class SitePolicy(FileModel):
         trainer: The device and launcher of every study's trainer, and of its checks and exports.
         validator: Those of its validator.
         readable: Further paths that every study may read, such as a cache of pretrained models.
-        hosts: Further servers to which every study and job may connect, such as a hub of models.
+        hosts: Further servers to which every study and job may connect, such as a model hub.
         sandbox: With ``none``, a machine runs approved code with all rights of the site.
     """
 

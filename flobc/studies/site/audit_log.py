@@ -68,7 +68,7 @@ class AuditLog:
 
 
 def read_entries(data: bytes) -> Iterator[Entry]:
-    """Yield the entries of a log. An incomplete line is of an event that the site has logged again."""
+    """Yield the entries of a log. An incomplete line belongs to an event that the site has logged again."""
     for line in data.splitlines():
         with suppress(ValidationError):
             yield Entry.model_validate_json(line)

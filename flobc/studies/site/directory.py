@@ -109,7 +109,7 @@ class SiteDirectory:
         """Return the stored state, or that of a new site. **Raises** UsageError if it is another site's."""
         state = self.read_state() or SiteState(key, federation)
         if (state.key, state.federation.id) != (key, federation.id):
-            raise UsageError(f"{self._state} is of another key or federation; give each site a directory of its own.")
+            raise UsageError(f"{self._state} belongs to another key or federation; give each site its own directory.")
         return state
 
     def save_state(self, state: SiteState) -> None:

@@ -4,7 +4,7 @@ Data can reach a proposal in its schema, and in its genesis: the model's shapes,
 and of its encoding. A digest hides nothing that can be guessed. So:
 
 - The model of a table follows from its schema alone, and the schema obeys :mod:`~flobc.learning.data.disclosure`.
-- The model of images follows from their classes, which must all be frequent, and from their format.
+- The image model follows from their classes, which must all be frequent, and from their format.
 - A task's code may put anything into its model, so it does not get the site's data.
 - Nothing is derived from a data set with a privacy budget, because the account could not charge it.
 """

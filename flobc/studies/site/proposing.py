@@ -196,7 +196,9 @@ def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | Non
         )
     for name in (*terms.sites, *terms.held_out):
         if name not in cards:
-            raise UsageError(f"{name} is no member with the data set {terms.dataset}; choose among {', '.join(cards)}.")
+            raise UsageError(
+                f"{name} is not a member with the data set {terms.dataset}; choose among {', '.join(cards)}."
+            )
     if terms.sites:
         return [card for name, card in cards.items() if name in (*terms.sites, *terms.held_out)]
     trained = origin.trainers if origin and not terms.is_training else ()

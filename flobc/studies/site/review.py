@@ -130,7 +130,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield "offline", offline
     yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
     if _needs_its_release(proposal):
-        yield "settings", f"not shown, because they are of {describe_protocol(view.protocol)}"
+        yield "settings", f"not shown, because they use {describe_protocol(view.protocol)}"
         return
     yield from show_design(proposal)
     if proposal.rounds:
@@ -422,8 +422,8 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     else:
         is_encrypted = params.payloads == "encrypted"
         yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
-    figures = "figures" if params.secure_aggregation else "scores"
-    yield f"{figures} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
+    published = "metrics" if params.secure_aggregation else "scores"
+    yield f"{published} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
     yield "models go to", "the sites that take part, and whomever they pass them on to"
 
 

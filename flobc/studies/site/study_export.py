@@ -60,7 +60,7 @@ class ExportReport:
     """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the page.
 
     ``release`` is the one that the folder names as its writer. With ``incomplete``, nothing proves the files of a
-    model, and a caller that vouches for them must raise it. ``other_files`` are no part of the results.
+    model, and a caller that vouches for them must raise it. ``other_files`` are not part of the results.
     """
 
     deliveries: tuple[Delivery, ...]
@@ -145,12 +145,12 @@ def read_export_annotations(folder: Path, genesis: Genesis) -> Annotations:
     """Return what a study's folder says about its chain, with the signed withdrawals. **Raises** DataError."""
     try:
         outcome = _read_outcome(folder, None)
-        require(outcome.study.genesis == genesis, "its chain is of another study")
+        require(outcome.study.genesis == genesis, "its chain belongs to another study")
     except VersionError:
         raise
     except (UsageError, OSError) as error:
         problem = str(error).partition(";")[0].removesuffix(".")
-        raise DataError(f"{folder} is no valid folder of a study ({problem}); export the study again.") from error
+        raise DataError(f"{folder} is not a valid study folder ({problem}); export the study again.") from error
     departures = {
         name: describe_absence(outcome, name)
         for name, status in outcome.statuses.items()
@@ -199,7 +199,7 @@ def _read_record(cls: type[Report | Status | Stop], path: Path, study: StartedSt
     source = f"{path.parent.name}/{path.name}"
     card = next((card for card in study.proposed.version.cards if f"{card.name}.json" == path.name), None)
     if card is None:
-        raise DataError(f"{source!r} is of no member")
+        raise DataError(f"{source!r} belongs to no member")
     content = path.read_bytes().replace(b"\r\n", b"\n")
     try:
         data: dict[str, Any] = json.loads(content)

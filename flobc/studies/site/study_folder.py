@@ -138,7 +138,7 @@ class StudyFolder:
         environment: Mapping[str, str],
         data: str,
     ) -> None:
-        """Begin the input of a stopped study anew. It gets keys of its own, and never the site's signing key.
+        """Begin the input of a stopped study again. It gets keys of its own, and never the site's signing key.
 
         ``data`` is the digest of its data set. ``write_job_input`` adds the task.
         """

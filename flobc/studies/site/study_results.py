@@ -102,7 +102,7 @@ def build_results(delivery: Delivery) -> Results:
 def build_series_results(folds: Sequence[Delivery]) -> Results:
     """Return each held-out site's results of the model that the others have trained.
 
-    **Raises** DataError unless the studies are of one series.
+    **Raises** DataError unless the studies belong to one series.
     """
     studies = [fold.outcome.study.proposed for fold in folds]
     terms = {

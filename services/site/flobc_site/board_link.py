@@ -1,4 +1,4 @@
-"""Reads and writes the federation's board in Kafka, in a thread of its own.
+"""Reads and writes the federation's board in Kafka, in its own thread.
 
 So a site that cannot reach Kafka still carries out a steward's withdrawal, and says what is wrong.
 """

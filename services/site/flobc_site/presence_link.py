@@ -1,4 +1,4 @@
-"""Sends and reads heartbeats in a thread of its own, so that a site that verifies a large model stays online."""
+"""Sends and reads heartbeats in its own thread, so that a site that verifies a large model stays online."""
 
 from __future__ import annotations
 

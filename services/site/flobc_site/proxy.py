@@ -127,7 +127,7 @@ class SiteProxy:
         if client is None:
             _answer(connection, "407 Proxy Authentication Required", 'Proxy-Authenticate: Basic realm="site"')
         elif address is None:
-            self.report(client.assignment, "was refused a request that is no valid CONNECT, such as one for http://")
+            self.report(client.assignment, "was refused a request that is not a valid CONNECT, such as one for http://")
             _answer(connection, "405 The site's proxy only opens tunnels; use https://", "Allow: CONNECT")
         else:
             self._open_tunnel(client, connection, address)

@@ -512,7 +512,7 @@ class SiteService:
                     f"consented; restore it, or accept the new data with: flobc study approve {item.name}"
                 )
         if card is None:
-            yield f"The site is no member of {version.name}; a member adds its card with: flobc federation change"
+            yield f"The site is not a member of {version.name}; a member adds its card with: flobc federation change"
             return
         if unlisted := sorted(self._policy.datasets.keys() - card.sizes.keys()):
             yield f"No study can use {', '.join(unlisted)}, because the site's card lacks it; run: flobc site card"

@@ -147,7 +147,7 @@ def test_invalid_user_who_may_not_forward_ports(api: KubeApi, capsys: pytest.Cap
         ([*EXPORT, *OF_RELEASE, "--release", "other"], EXIT_USAGE, "There is no release other in namespace flobc"),
         (["doctor", *OF_RELEASE, "--release", "other"], EXIT_USAGE, "There is no release other in namespace flobc"),
         (["doctor", *OF_RELEASE, "--kafka", NOWHERE], EXIT_USAGE, "A release knows its servers"),
-        (["study", "show", *OF_RELEASE], EXIT_USAGE, "runs a chain, and is no site; see it with: flobc status"),
+        (["study", "show", *OF_RELEASE], EXIT_USAGE, "runs a chain, and is not a site; see it with: flobc status"),
         ([*EXPORT, *OF_RELEASE, "chain"], EXIT_USAGE, "both name a chain"),
         ([*EXPORT, "-n", NAMESPACE], EXIT_USAGE, "give --release NAME too"),
         ([*EXPORT, "chain", "--wait"], EXIT_USAGE, "--wait works only with a running chain"),

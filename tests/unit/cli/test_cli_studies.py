@@ -87,7 +87,7 @@ def test_a_card_is_public_and_has_no_path(flobc, tmp_path):
         ("site init south --dataset patients", "lacks the name or the path"),
         ("site init south --dataset patients=missing.csv", "There is no file or folder"),
         ("site init south --dataset a=. --dataset a=.", "the same name"),
-        ("site init south --size patients=5", "no data set of this site"),
+        ("site init south --size patients=5", "not a data set of this site"),
         ("site init south --dataset a=. --size a=0", "The size of a must be"),
         ("site init south --address south", "is not HOST:PORT"),
         ("site run south --federation f.json --id " + "0" * 64, "create a site with"),
@@ -168,7 +168,7 @@ def test_reviewing_and_approving_runs_no_code(flobc, tmp_path):
     ("options", "words"),
     [
         ("--dataset patient", "did you mean 'patients'"),
-        ("--sites north,nowhere", "nowhere is no member with the data set"),
+        ("--sites north,nowhere", "nowhere is not a member with the data set"),
         ("--min-sites 5", "only 4 sites are invited"),
         ("--min-validators 5", "the minimum of validators"),
         ("--sizes nowhere=5", "only invited sites"),

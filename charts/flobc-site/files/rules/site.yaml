@@ -73,7 +73,7 @@ groups:
           description: "The next block of a running study is overdue."
           runbook: flobc docs StudyStalled
       - alert: StudyReportIgnored
-        # The board keeps a report for ever, so this ends after a day.
+        # The board keeps a report forever, so this ends after a day.
         expr: >-
           flobc_site_study_condition{condition="reports_ignored"} unless on (namespace, release, study)
           last_over_time(flobc_site_study_condition{condition="reports_ignored"}[7d] offset 1d)

@@ -24,7 +24,7 @@ groups:
         expr: >-
           sum by (namespace, release) (flobc:updates_decided:increase10m{reason=~"low_score|low_trust|fault"})
           / sum by (namespace, release) (flobc:updates_decided:increase10m)
-      # All ledgers measure the same Redis and the same Kafka, but each service has a disk of its own.
+      # All ledgers measure the same Redis and the same Kafka, but each service has its own disk.
       - record: flobc:store_days_left:min
         expr: >-
           min by (namespace, release, store) (flobc_store_days_left{store!="disk"})

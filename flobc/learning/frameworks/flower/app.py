@@ -215,7 +215,7 @@ class FlowerApp:
 
 
 def _read_reply(content: RecordDict) -> Metrics:
-    # The reply of a NumPyClient has a record with its status code, which is no metric.
+    # The reply of a NumPyClient has a record with its status code, which is not a metric.
     configs = [record for name, record in content.config_records.items() if not name.endswith(".status")]
     return read_metrics([*configs, *content.metric_records.values()])
 

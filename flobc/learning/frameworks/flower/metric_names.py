@@ -17,7 +17,7 @@ _LOSSES = tuple(prefix + word for word in ("loss", "total_loss", "logloss", "log
 _ACCURACIES = tuple(prefix + word for word in ("accuracy", "acc") for prefix in _PREFIXES)
 _TRAINING_LOSSES = ("train_loss", "train_logloss", *_LOSSES)
 _RESERVED = ("loss", "accuracy", "height", "accepted", "rejected", "seconds")
-"""Names that have a meaning of their own in the results of a run."""
+"""Names that have a special meaning in the results of a run."""
 
 Metrics = Mapping[str, float]
 

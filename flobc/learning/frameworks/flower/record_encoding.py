@@ -30,7 +30,7 @@ def decode_records(encoded: bytes) -> dict[int, RecordDict]:
             for node, records in json.loads(encoded, object_hook=_decode_value)
         }
     except (KeyError, TypeError) as error:
-        raise ValueError(f"These are no records: {error}") from error
+        raise ValueError(f"These are not records: {error}") from error
 
 
 def _list_record(name: str, record: Any) -> list[Any]:

@@ -144,7 +144,7 @@ class ServerPlan:
     listener: str | None = None
     """The name of a strategy in which the app's own code gets the results of the clients' evaluations."""
     evaluates_centrally = False
-    """Whether the ServerApp has an evaluation of its own. It runs beside the training, so it cannot steer it."""
+    """Whether the ServerApp has its own evaluation. It runs beside the training, so it cannot steer it."""
     own_loop: str | None = None
     """What the app uses instead of Flower's loop over the rounds. A chain runs it only until the first training."""
     weighted_by = ""

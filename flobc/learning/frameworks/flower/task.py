@@ -1,6 +1,6 @@
 """The task ``flower:PATH``: trains a Flower app without changes to it.
 
-Each trainer calls the ClientApp's ``train`` with a partition of its own, and each validator its ``evaluate``. The app
+Each trainer calls the ClientApp's ``train`` with its own partition, and each validator its ``evaluate``. The app
 loads its data itself. So the ``Examples`` of this task only say which partition the app must load.
 """
 
@@ -217,7 +217,7 @@ class FlowerTask:
         return record_encoding.encode_records(replies)
 
     def _follow(self, clients: int, feedback: Sequence[bytes]) -> ServerPlan:
-        """Return the plan of a ServerApp that has got these results. One that has followed another run starts anew."""
+        """Return the plan of a ServerApp that has got these results. One that has followed another run starts over."""
         if not self._get_plan(clients).can_follow(feedback):
             with _calling(0):
                 self._plans[clients] = self._app.start_server(clients)

@@ -45,7 +45,7 @@ class CustomLoopMixin:
     _factory: ModelFactory
     _objective: Objective
     _library: str | None = None
-    """``lightning`` or ``keras``, if the module is of one of them."""
+    """``lightning`` or ``keras``, if the module belongs to one of them."""
 
     def model_info(self) -> ModelInfo:
         """Return the module's tensors. The first call passes the module to ``_note_library``."""

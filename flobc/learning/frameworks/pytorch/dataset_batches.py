@@ -150,7 +150,7 @@ class DatasetBatches:
             yield from batches
 
     def iterate_alone(self, salt: bytes) -> Iterator[tuple[Batch, int]]:
-        """Yield each example as a batch of its own, with a seed that follows from its contents and ``salt`` alone.
+        """Yield each example as its own batch, with a seed that follows from its contents and ``salt`` alone.
 
         Its transforms use that seed. Differential privacy cannot use the index: removing one example would change the
         transforms of all later ones.
@@ -284,7 +284,8 @@ class _Reader(Dataset[list[Any] | DataError]):
     def __init__(self, examples: DatasetExamples, requests: Sequence[_Request]) -> None:
         self._dataset = examples.dataset
         self._collate_fn = default_collate if examples.loader is None else examples.loader.collate_fn
-        # An own collate_fn may pad, even with torch's default batch size of 1. Single examples cannot train BatchNorm.
+        # A custom collate_fn may pad, even with torch's default batch size of 1. Single examples cannot train
+        # BatchNorm.
         only_stacks = _only_stacks(examples)
         self._joins_sizes = examples.loader is not None and (examples.loader.batch_size > 1 or not only_stacks)
         self._requests = requests

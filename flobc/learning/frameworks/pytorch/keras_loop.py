@@ -114,7 +114,7 @@ def _read_rate(optimizer: Any) -> float | None:
 
 
 def _list_optimizers(model: Any) -> dict[str, Any]:
-    """Return the compiled optimizer, and those that an own ``train_step`` keeps as attributes."""
+    """Return the compiled optimizer, and those that a custom ``train_step`` keeps as attributes."""
     return {name: value for name, value in vars(model).items() if isinstance(value, keras.optimizers.Optimizer)}
 
 

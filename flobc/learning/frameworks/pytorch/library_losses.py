@@ -118,7 +118,7 @@ class GivenLoss:
 
 
 def build_objective(loss: str | Measure | Objective) -> Objective:
-    """Return the objective for the argument ``loss`` of a task. **Raises** UsageError if it is no usable loss."""
+    """Return the objective for the argument ``loss`` of a task. **Raises** UsageError if it is not a usable loss."""
     if isinstance(loss, str) and loss in OBJECTIVES:
         return OBJECTIVES[loss]
     given = loss.loss if isinstance(loss, Objective) else loss

@@ -82,14 +82,14 @@ class ModelFactory:
         return copied
 
     def release(self) -> None:
-        """Free the frozen base, unless modules still use it. The next module is built anew."""
+        """Free the frozen base, unless modules still use it. The next module is built again."""
         self._base = None
         if self._is_large:
             free_modules()
         self._is_large = False  # nothing is left to free until the next module is built
 
     def stop_sharing(self, written: Collection[str]) -> None:
-        """Build each module anew from now on, if a shared parameter is among the tensors that training has written."""
+        """Build each module again from now on, if a shared parameter is among the tensors that training has written."""
         if self._base is not None and any(name in written for name, _ in self._base.named_parameters()):
             self._may_share = False
             self._base = None

@@ -117,7 +117,7 @@ def validate_outputs(objective: Objective, module: nn.Module, batch: Batch, outp
     elif get_given(objective).function is functional.nll_loss:
         if predictions.scores.float().logsumexp(1).abs().max() > _ROUNDING:
             raise UsageError(
-                "NLLLoss takes logarithms of probabilities, but the model returns other values; end the model with "
+                "NLLLoss takes log-probabilities, but the model returns other values; end the model with "
                 "LogSoftmax, or use CrossEntropyLoss for logits."
             )
     elif is_bounded and (activation := _find_activation(objective, module, batch, scores)):
@@ -134,8 +134,7 @@ def _validate_divergence(objective: Objective, outputs: Any) -> None:
     is_divergence = get_given(objective).definition in (nn.KLDivLoss, functional.kl_div)
     if is_divergence and isinstance(outputs, Tensor) and outputs.max() > _ROUNDING:
         raise UsageError(
-            "KLDivLoss takes logarithms of probabilities, but the model returns positive values; end the model with "
-            "LogSoftmax."
+            "KLDivLoss takes log-probabilities, but the model returns positive values; end the model with LogSoftmax."
         )
 
 
@@ -148,7 +147,7 @@ def validate_signs(objective: Objective, labels: Labels) -> None:
 
 
 def validate_gradient(loss: Tensor) -> None:
-    """Check that a loss is no new tensor, which trains nothing. 0 may mean an empty batch. **Raises** UsageError."""
+    """Check that a loss is not a new tensor, which trains nothing. 0 may mean an empty batch. **Raises** UsageError."""
     if loss.requires_grad and loss.is_leaf and abs(loss) > _ROUNDING:
         raise UsageError(
             "The loss is a new tensor, so no gradient reaches the model; compute it with torch, without item(), "

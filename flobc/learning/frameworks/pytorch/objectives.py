@@ -53,7 +53,7 @@ Measure = Callable[[Any, Any], Tensor]
 
 @dataclass(frozen=True)
 class Objective:
-    """A loss of your own and the meaning of the model's outputs, for the argument ``loss`` of ``TorchTask``.
+    """Your own loss and the meaning of the model's outputs, for the argument ``loss`` of ``TorchTask``.
 
     Args:
         loss: Gets the model's output and the labels, and returns the mean loss of the batch.

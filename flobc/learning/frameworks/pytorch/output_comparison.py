@@ -104,7 +104,7 @@ def _list_constants(name: str, value: Any, known: set[int]) -> Iterator[tuple[st
         yield name, compute_digest((value if value.layout == torch.strided else value.to_dense()).clone())
     elif isinstance(value, np.ndarray):
         yield name, hashlib.sha256(value.tobytes()).digest()
-    elif isinstance(value, nn.Module):  # a layer in a plain list is no submodule
+    elif isinstance(value, nn.Module):  # a layer in a plain list is not a submodule
         yield name, [each for weight in value.parameters() for _, each in _list_constants(name, weight, known)]
     elif isinstance(value, dict | list | tuple) and value and not name.endswith("_modules"):
         known.add(id(value))

@@ -155,7 +155,7 @@ def _compute_logarithm(probabilities: Tensor) -> Tensor:
 
 def _pair(kind: Kind, scores: Tensor, labels: Tensor) -> Predictions:
     shape = tuple(scores.shape if scores.dim() > labels.dim() else labels.shape)
-    if len(shape) == 3 and kind == "numbers":  # a forecast: each time and quantity is a target of its own
+    if len(shape) == 3 and kind == "numbers":  # a forecast: each time and quantity is its own target
         shape = (shape[0], shape[1] * shape[2])
     elif len(shape) in (1, 3):  # a single target, or a mask without a dimension for channels
         shape = (shape[0], 1, *shape[1:])
@@ -172,7 +172,7 @@ def _read_classes(objective: Objective, outputs: Any, labels: Tensor) -> tuple[T
     if labels.shape == scores.shape:
         if not torch.allclose(labels.sum(1).float(), labels.new_ones((), dtype=torch.float32), atol=0.02):
             raise UsageError(
-                f"The labels {tuple(labels.shape)} are no probabilities of classes, because they do not add up to 1 in "
+                f"The labels {tuple(labels.shape)} are not class probabilities, because they do not add up to 1 in "
                 "the second dimension; for yes-or-no labels use loss='binary_cross_entropy', and for numbers 'mse'."
             )
         return scores, labels.argmax(1)

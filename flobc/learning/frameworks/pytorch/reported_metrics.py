@@ -172,7 +172,7 @@ class _Stateful(_Accumulator):
 
     def update(self, batch: _Batch) -> None:
         if batch.predictions is None and ".classification." in find_origin(self.metric):
-            super().update(batch)  # torchmetrics would decide for each batch anew whether it holds logits
+            super().update(batch)  # torchmetrics would decide for each batch separately whether it holds logits
             return
         outputs, labels = batch.get_inputs(self.metric)
         if len(labels):
@@ -407,7 +407,7 @@ def name_metrics(metrics: Metrics) -> dict[str, Metric]:
 
 
 def _iterate_named(metrics: Any) -> Iterator[tuple[str, Any]]:
-    if hasattr(metrics, "items"):  # a MetricCollection is no Mapping
+    if hasattr(metrics, "items"):  # a MetricCollection is not a Mapping
         for name, metric in metrics.items():
             yield from _iterate_named(metric) if hasattr(metric, "items") else [(name, metric)]
     elif isinstance(metrics, str):

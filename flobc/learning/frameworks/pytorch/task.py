@@ -172,8 +172,8 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         tokenizer: The tokenizer or processor of a transformers model, which is certified and exported with it. The
             default is the one that the task's functions refer to, or else that of the pretrained model.
 
-    **Raises** UsageError if ``loss`` is no loss, or a metric is no metric. The first use of the model raises UsageError
-    or DataError if its outputs or the labels do not fit the loss.
+    **Raises** UsageError if ``loss`` is not a loss, or a metric is not a metric. The first use of the model raises
+    UsageError or DataError if its outputs or the labels do not fit the loss.
 
     Examples:
         >>> from sklearn.datasets import load_iris
@@ -324,12 +324,12 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
 
     @property
     def keeps_state(self) -> bool:
-        """Whether trainers call ``train_with_state``: if a library trains, or a subclass has a state of its own."""
+        """Whether trainers call ``train_with_state``: if a library trains, or a subclass has its own state."""
         if type(self).train_with_state is not TorchTask.train_with_state:
             return True
         has_library_loop = self.has_own_loop and self.train_model is None
         if has_library_loop and is_replaced(type(self), "train", "train_with_state"):
-            warn_once(f"{self.name} replaces train, so its optimizer starts anew each round; replace train_with_state.")
+            warn_once(f"{self.name} replaces train, so its optimizer starts over each round; replace train_with_state.")
             return False
         return has_library_loop
 
@@ -556,7 +556,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             advice.append(f"Only the loss is shown; for a metric, give the task metrics=[function], or {DECLARE}.")
         if isinstance(test, DatasetExamples) and has_random_transforms(test):
             advice.append(
-                "The test set has random transforms, so its metrics are of a single draw; give validation and test "
+                "The test set has random transforms, so its metrics come from a single draw; give validation and test "
                 "datasets without augmentation."
             )
         return advice

@@ -52,7 +52,7 @@ class Shard:
 
 
 class BatchedModel:
-    """Computes several models at once with one module. Each thread has an ensemble of its own.
+    """Computes several models at once with one module. Each thread has its own ensemble.
 
     **Shapes**: a stack is (M, D), with one vector per row.
     """

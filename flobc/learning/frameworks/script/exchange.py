@@ -97,7 +97,7 @@ class Exchange:
         groups = (group for optimizer in self._optimizers for group in optimizer.param_groups)
         if any(id(weight) not in known for group in groups for weight in group["params"]):
             raise UsageError(
-                "The optimizer trains weights that are no part of the model; give flobc.federate a module with all."
+                "The optimizer trains weights that are not part of the model; give flobc.federate a module with all."
             )
         watch_loads(unwrap(loop.module))
         renew_generators()

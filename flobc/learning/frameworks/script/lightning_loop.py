@@ -85,7 +85,7 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, A
 
 
 def _without_setup(hooks: Any) -> Any:
-    """Return a shallow copy that is not set up again, which could split the data anew or build other layers."""
+    """Return a shallow copy that is not set up again, which could split the data again or build other layers."""
     shallow = copy.copy(hooks)
     for name in ("prepare_data", "setup", "configure_model", "teardown"):
         setattr(shallow, name, lambda *_, **__: None)

@@ -205,7 +205,7 @@ def _stop(owner: int, launcher: subprocess.Popen[str], lock: IO[bytes], folder: 
     ranks = []
     if launcher.poll() is None:
         with suppress(psutil.Error):
-            ranks = psutil.Process(launcher.pid).children(recursive=True)  # torchrun gives each a session of its own
+            ranks = psutil.Process(launcher.pid).children(recursive=True)  # torchrun gives each its own session
         launcher.terminate()
         with suppress(subprocess.TimeoutExpired):
             launcher.wait(_STOP_S)

@@ -44,7 +44,7 @@ logger = logging.getLogger(__name__)
 
 _ROLES = ("trainer", "validator")
 _STEPS = 20
-"""Few enough for a short script to last several rounds, and enough that an update is no plain gradient."""
+"""Few enough for a short script to last several rounds, and enough that an update is not a plain gradient."""
 _NO_LOOP = "it ended before a loop that was given to flobc.federate began"
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
@@ -105,7 +105,7 @@ class ScriptTask:
     @property
     def notes(self) -> Sequence[str]:
         """What the metrics mean, and a warning if the trainers cannot have different data."""
-        notes = ["a script has no separate test set, so the test metrics are of all sites' validation data"]
+        notes = ["a script has no separate test set, so the test metrics come from all sites' validation data"]
         notes.append("a validator takes only a few of the script's steps for each model (--validation-examples)")
         knows_index = "{index}" in f"{self._launcher} {self._arguments}" or b"FLOBC_SCRIPT_INDEX" in self._code
         if self._count > 1 and not knows_index:
@@ -377,7 +377,7 @@ class ScriptTask:
         try:
             launcher = shlex.split(self._launcher)
         except ValueError as error:
-            raise UsageError(f"The launcher {self._launcher!r} is no command ({error}); correct it.") from error
+            raise UsageError(f"The launcher {self._launcher!r} is not a command ({error}); correct it.") from error
         environment = {
             "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
             "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator

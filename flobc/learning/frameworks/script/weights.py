@@ -159,7 +159,7 @@ class Weights:
                 total += float(values.abs().sum(dtype=torch.float64)) if tensor.kind == "train" else 0
                 if file is None:
                     continue
-                if is_trained and values.element_size() < 4:  # rounding to 16 bits is no part of what was learnt
+                if is_trained and values.element_size() < 4:  # rounding to 16 bits is not part of what was learnt
                     given = torch.from_numpy(_read(path, tensor, start))
                     values = given + (values.float() - given.to(values.dtype).float())
                 file.write(values.float().contiguous().numpy().data)

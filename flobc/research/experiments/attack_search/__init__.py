@@ -1,1 +1,1 @@
-"""Search the options of attacks for the worst case of one chain (`flobc docs attack-search`)."""
+"""Search the attack options for the worst case of one chain (`flobc docs attack-search`)."""

@@ -88,7 +88,7 @@ class Simulator:
         return write_node(merge(parse_document("scenario", self._scenario)[1], changes))
 
     def simulate(self, run: Run) -> Outcome:
-        """Return the outcome of a run, also if the chain stops. **Raises** UsageError for invalid input."""
+        """Return the outcome of a run, even if the chain stops. **Raises** UsageError for invalid input."""
         started_s = time.monotonic()
         simulation = read_simulation("scenario", self.write_scenario(run), task=self._task)
         settings = simulation.settings

@@ -117,7 +117,7 @@ def search_attacks(
     workers: int = 1,
     **parameters: Any,
 ) -> AttackSearchResult:
-    """Search the options of attacks for the one that harms a chain most, and write a report.
+    """Search the attack options for the one that harms a chain most, and write a report.
 
     Args:
         scenario: The chain, as for ``simulate``, but without attacks. Default: an empty scenario.

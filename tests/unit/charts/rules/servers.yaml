@@ -70,7 +70,7 @@ tests:
           - exp_labels: {severity: "critical", namespace: "n", release: "r", job: "ledger", instance: "a", work: "record"}
             exp_annotations:
               summary: "Ledger a cannot record blocks."
-              description: "Redis does not take them, or no validator gives the newest model. The chain goes on; trainers do not see it."
+              description: "Redis does not take them, or no validator gives the newest model. The chain continues; trainers do not see it."
               runbook: flobc docs LedgerWriteErrors
   - name: "LedgerWriteErrors: none, and other work fails"
     interval: 1m
@@ -95,7 +95,7 @@ tests:
           - exp_labels: {severity: "critical", namespace: "n", release: "r"}
             exp_annotations:
               summary: "No ledger reaches Redis."
-              description: "Blocks wait to be recorded and nobody can read the chain."
+              description: "Blocks wait to be recorded and no client can read the chain."
               runbook: flobc docs RedisDown
   - name: "RedisDown: for one of two"
     interval: 1m
@@ -145,7 +145,7 @@ tests:
           - exp_labels: {severity: "critical", namespace: "n", release: "r"}
             exp_annotations:
               summary: "Redis cannot write to its disk."
-              description: "A restart of Redis would lose the newest blocks."
+              description: "A Redis restart would lose the newest blocks."
               runbook: flobc docs RedisPersistenceFailing
   - name: "RedisPersistenceFailing: all is kept"
     interval: 1m

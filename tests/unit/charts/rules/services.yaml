@@ -95,7 +95,7 @@ tests:
           - exp_labels: {severity: "warning", namespace: "n", release: "r", job: "validator", instance: "v"}
             exp_annotations:
               summary: "validator v has started 4 times in half an hour."
-              description: "It ends again and again for a reason that a restart does not mend."
+              description: "It ends again and again for a reason that a restart does not fix."
               runbook: flobc docs ServiceRestarting
   - name: "ServiceRestarting: scaled down and up every two minutes, and one failure"
     interval: 1m

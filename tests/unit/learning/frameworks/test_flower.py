@@ -449,7 +449,7 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
     create_system(tmp_path / "chain", settings, get_task(task), 1)
     places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
     load_task(prepare_chain(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
-    assert caplog.text.count("the app's strategy Follower gets no results") == warnings
+    assert caplog.text.count("the app's strategy Follower gets no evaluation results") == warnings
 
 
 @pytest.mark.parametrize(

@@ -284,7 +284,7 @@ def test_invalid_schemas_of_data_that_is_no_table(tmp_path):
         (tmp_path / "pictures" / label).mkdir(parents=True)
         Image.new("L", (8, 8)).save(tmp_path / "pictures" / label / "one.png")
     for name in ("arrays.npz", "pictures"):
-        with pytest.raises(DataError, match=f"{name} is no table"):
+        with pytest.raises(DataError, match=f"{name} is not a table"):
             load_own(tmp_path / name, DataOptions(schema=tmp_path / "any.json"))
 
 

@@ -181,7 +181,7 @@ def test_shares_are_checked_without_the_code() -> None:
         ("return updates", r"returned the shape \(2, 3\), not \(3,\)"),
         ("return updates[0] * np.nan", "returned NaN"),
         ("return np.full(3, 1e300)", "infinite"),
-        ("return ['1', '2', '3']", "returned a list that is no array of numbers"),
+        ("return ['1', '2', '3']", "returned a list that is not an array of numbers"),
     ],
 )
 def test_invalid_aggregates(body: str, sentence: str) -> None:

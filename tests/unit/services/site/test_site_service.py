@@ -408,11 +408,11 @@ def test_a_member_joins_with_the_first_file_and_survives_a_new_board(standing):
     standing["centre"].start()
     for name in ("east", "north"):
         assert standing[name].ask(version) == ""
-    assert "is no member" in standing["centre"].overview.problems[0]
+    assert "is not a member" in standing["centre"].overview.problems[0]
     assert "no member" in standing["centre"].ask(version)
     assert standing["south"].overview.changes[0].approvers == ("east", "north")
     standing["south"].ask(version)
-    assert "is no member" in standing["west"].overview.problems[0]
+    assert "is not a member" in standing["west"].overview.problems[0]
     standing.replace_board([])
     standing.propose(sites=("centre", "east", "north", "south"))
     assert sorted(list_running(standing)) == ["centre", "east", "north", "south"]

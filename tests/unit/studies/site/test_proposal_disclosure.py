@@ -160,7 +160,7 @@ def test_invalid_earlier_model_with_a_rare_value_or_the_sites_own_figures():
     with pytest.raises(UsageError, match="add --schema-is-public"):
         describe_model(theirs, Sample(own))
     assert b"kuru" in describe_model(theirs, Sample(own, is_schema_public=True))
-    with pytest.raises(UsageError, match="exact figures of the site's data"):
+    with pytest.raises(UsageError, match="exact statistics of the site's data"):
         describe_model(mine, Sample(own, is_schema_public=True))
 
 
