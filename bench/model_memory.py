@@ -45,15 +45,15 @@ def main() -> None:
         print(json.dumps({"task_gb": measure_peak_bytes(options.task, options.trainers, options.workers) / 1e9}))
         return
     cases = CASES if options.parameters is None else {"chosen": (options.parameters, options.trainers)}
-    figures: dict[str, float] = {}
+    results: dict[str, float] = {}
     for name, (parameters, trainers) in cases.items():
         peak_bytes = measure_peak_bytes(f"synthetic:parameters={parameters}", trainers, options.workers)
         copies = peak_bytes / (4 * parameters)
-        figures |= {f"{name}_gb": peak_bytes / 1e9, f"{name}_copies": copies}
+        results |= {f"{name}_gb": peak_bytes / 1e9, f"{name}_copies": copies}
         if not options.json:
             print(f"{parameters:,} parameters, {trainers} trainers: {peak_bytes / 1e9:.2f} GB, {copies:.1f} copies")
     if options.json:
-        print(json.dumps(figures))
+        print(json.dumps(results))
 
 
 if __name__ == "__main__":

@@ -82,9 +82,9 @@ def run_chain(task: str, trainers: int, rounds: int, options: Sequence[str] = ()
         return measure([*command, "--dir", f"{folder}/run", "--json"])
 
 
-def show(name: str, figures: dict[str, Any]) -> None:
-    usage = f"{figures['cpu_s']:.0f} s of CPU time, peak memory {figures['peak_mib']:.0f} MiB"
-    print(f"{name}: test accuracy {figures['test_accuracy']:.3f}, {usage}", flush=True)
+def show(name: str, results: dict[str, Any]) -> None:
+    usage = f"{results['cpu_s']:.0f} s of CPU time, peak memory {results['peak_mib']:.0f} MiB"
+    print(f"{name}: test accuracy {results['test_accuracy']:.3f}, {usage}", flush=True)
 
 
 def main() -> None:
@@ -108,8 +108,8 @@ def main() -> None:
             show(f"{TRAINERS} trainers", run_chain(task, TRAINERS, options.passes, options.options.split()))
         if "opacus" in parts:
             program = [ensure_environment(), "-m", "bench.peers.opacus_fine_tuning", task, "--epsilon", EPSILON]
-            figures = measure([*program, f"--epochs={options.passes}", f"--rate={options.opacus_rate}"])
-            show(f"Opacus, {figures['train']} training and {figures['test']} test examples", figures)
+            results = measure([*program, f"--epochs={options.passes}", f"--rate={options.opacus_rate}"])
+            show(f"Opacus, {results['train']} training and {results['test']} test examples", results)
         for size in SHARDS if "memory" in parts else ():
             # Both tables repeat the same texts, because the longest text decides how much memory a batch needs.
             repeated = list(itertools.islice(itertools.cycle(rows[: SHARDS[0]]), round(size / TRAINING_SHARE)))

@@ -70,11 +70,11 @@ def main() -> None:
     sizes = {"task": count_update_bytes(task), "whole": count_update_bytes(whole)}
     if options.kafka:
         sizes = {name: count_kafka_bytes(f"bench.update_size:{name}", size) for name, size in sizes.items()}
-    figures = {"lora_bytes": sizes["task"], "whole_bytes": sizes["whole"]}
+    results = {"lora_bytes": sizes["task"], "whole_bytes": sizes["whole"]}
     if options.json:
-        print(json.dumps(figures))
+        print(json.dumps(results))
         return
-    print(f"LoRA: {figures['lora_bytes'] / 1e6:.2f} MB, the whole model: {figures['whole_bytes'] / 1e6:.0f} MB")
+    print(f"LoRA: {results['lora_bytes'] / 1e6:.2f} MB, the whole model: {results['whole_bytes'] / 1e6:.0f} MB")
 
 
 if __name__ == "__main__":

@@ -122,7 +122,7 @@ def measure(root: Path, rounds: int) -> Rounds:
 def summarise(coding: str, rounds: Rounds, stages: Stages) -> dict[str, float]:
     """Return the measurements of one coding. Their keys begin with its name."""
     seconds = sorted(rounds.seconds)
-    figures = {
+    results = {
         "round_s": statistics.median(seconds),
         "round_s_min": seconds[0],
         "round_p99_s": seconds[min(len(seconds) - 1, int(len(seconds) * 0.99))],
@@ -134,7 +134,7 @@ def summarise(coding: str, rounds: Rounds, stages: Stages) -> dict[str, float]:
         **name_stages("round_s", stages.seconds),
         **name_stages("round_cpu_s", rounds.cpu_s),
     }
-    return {f"{coding}_{name}": value for name, value in figures.items()}
+    return {f"{coding}_{name}": value for name, value in results.items()}
 
 
 def print_tables(rounds: Rounds, stages: Stages) -> None:
@@ -181,15 +181,15 @@ def main() -> None:
     parser.add_argument("--trainers-per-process", type=int, default=1)
     parser.add_argument("--keep", action="store_true", help="leave the system's directory for a closer look")
     options = parser.parse_args()
-    figures: dict[str, float] = {}
+    results: dict[str, float] = {}
     for coding in options.coding or CODINGS:
         with contextlib.redirect_stdout(sys.stderr):  # stdout is only for the result
             rounds, stages = run_coding(coding, options)
-        figures |= summarise(coding, rounds, stages)
+        results |= summarise(coding, rounds, stages)
         if not options.json:
             print(f"\n{coding}")
             print_tables(rounds, stages)
-    print(json.dumps(figures))
+    print(json.dumps(results))
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ from flobc.analysis.site_table import (
     SiteTotals,
     has_body,
     is_repeated,
-    read_block_figures,
+    read_block_measurements,
 )
 from flobc.chain.block_checks import require_certified
 from flobc.chain.offchain_metadata import Annotations, SiteNodes
@@ -481,7 +481,7 @@ class NoticeWatch:
         """Add the next certified block."""
         self._recent.append(read_symptoms(self._params, block))
         if self._sites:
-            self._totals.add(read_block_figures(block))
+            self._totals.add(read_block_measurements(block))
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
         self.height = block.height

@@ -1,8 +1,8 @@
 """Compute the table of sites: each site's size, its real share of the weight, and how well the model fits its data.
 
-**Theory of operation.** ``read_block_figures`` reduces a certified block to a few numbers, and ``SiteTotals`` sums them
-over a chain. Blocks name only keys, so a study's proof or a run says which trainer and validator form a site. Commands,
-the explorer, the report and the model card all show this table. It has no effect on the chain.
+**Theory of operation.** ``read_block_measurements`` reduces a certified block to a few numbers, and ``SiteTotals`` sums
+them over a chain. Blocks name only keys, so a study's proof or a run says which trainer and validator form a site.
+Commands, the explorer, the report and the model card all show this table. It has no effect on the chain.
 
 Votes cannot tell a rare site from one with a mistake, so a finding accuses no site. A site's loss is its own
 validator's word, so a liar can hide.
@@ -60,7 +60,7 @@ _REMARKS: dict[Finding, str] = {
 
 
 @dataclass(frozen=True)
-class BlockFigures:
+class BlockMeasurements:
     """What one block says about single nodes, by their keys in hexadecimal, so that it can be cached as JSON.
 
     Attributes:
@@ -81,13 +81,13 @@ class BlockFigures:
     metrics: Mapping[str, float]
 
 
-def read_block_figures(block: Block) -> BlockFigures:
+def read_block_measurements(block: Block) -> BlockMeasurements:
     """Return the metrics of a certified block."""
     body = block.body
     total = sum(item.share for item in body.decisions)
     measured = body.passes[-1].measurements if body.passes else {}
     is_trained = 2 * sum(compute_progress(own) >= _TRAINED_PPM for own in measured.values()) > len(measured)
-    return BlockFigures(
+    return BlockMeasurements(
         height=block.height,
         claims={header.trainer.hex(): header.num_examples for header in body.headers},
         shares={item.trainer.hex(): item.share / total for item in body.decisions if item.share},
@@ -136,7 +136,7 @@ class SiteRow:
         marks = ["known to differ"] if self.is_known_to_differ else []
         return "; ".join(marks + ([_REMARKS[self.finding]] if self.finding else []))
 
-    def list_figures(self) -> list[str]:
+    def list_numbers(self) -> list[str]:
         """Return the numbers as texts."""
         return [
             "-" if self.size is None else f"{self.size} {'agreed' if self.is_size_agreed else 'claimed'}",
@@ -186,17 +186,17 @@ def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple
     >>> list_cells(SiteTable(1, 10, (row,), "accuracy", can_mark=True))
     (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
     """
-    figures = [] if table is None else ["size", "share", "by size", "validation loss", f"validation {table.metric}"]
+    columns = [] if table is None else ["size", "share", "by size", "validation loss", f"validation {table.metric}"]
     metrics = [] if tests is None else tests.metrics
     lines: dict[tuple[str, bool], dict[str, str]] = defaultdict(dict)
     for row in () if table is None else table.rows:
-        lines[row.site, False] = dict(zip(figures, row.list_figures(), strict=True), remark=row.remark)
+        lines[row.site, False] = dict(zip(columns, row.list_numbers(), strict=True), remark=row.remark)
     for result in () if tests is None else tests.results:
         values = {name: _show(result.values.get(name)) for name in metrics}
         lines[result.site, result.model == "alone"] |= {"test examples": str(result.examples), **values}
     titles = [
         title
-        for title in (*figures, "test examples", *metrics, "remark")
+        for title in (*columns, "test examples", *metrics, "remark")
         if any(line.get(title, "") not in ("", "-") for line in lines.values())
     ]
     return ["site", *titles], [
@@ -222,32 +222,32 @@ class SiteTotals:
         self._metrics: Mapping[str, float] = {}
         self._baselines: Mapping[str, float] = {}
         self._first_norms: Mapping[str, int] = {}
-        self._recent: deque[BlockFigures] = deque(maxlen=WINDOW)
+        self._recent: deque[BlockMeasurements] = deque(maxlen=WINDOW)
 
-    def add(self, figures: BlockFigures) -> None:
+    def add(self, measurements: BlockMeasurements) -> None:
         """Add the next block. After a gap, the sums begin again."""
-        if not self._first or figures.height != self.height + 1:
-            self._first = figures.height
+        if not self._first or measurements.height != self.height + 1:
+            self._first = measurements.height
             self._shares.clear()
             self._losses = {}
             self._metrics = {}
-        self.height = figures.height
-        self._claims.update(figures.claims)
-        for key, share in figures.shares.items():
+        self.height = measurements.height
+        self._claims.update(measurements.claims)
+        for key, share in measurements.shares.items():
             self._shares[key] += share
-        self._losses = figures.losses if figures.shares else {**self._losses, **figures.losses}
-        self._metrics = figures.metrics if figures.shares else self._metrics
-        self._baselines = {**figures.baselines, **self._baselines}
-        if figures.height == 1:
-            self._first_norms = figures.norms
-        self._recent.append(figures)
+        self._losses = measurements.losses if measurements.shares else {**self._losses, **measurements.losses}
+        self._metrics = measurements.metrics if measurements.shares else self._metrics
+        self._baselines = {**measurements.baselines, **self._baselines}
+        if measurements.height == 1:
+            self._first_norms = measurements.norms
+        self._recent.append(measurements)
 
     def catch_up(self, reader: ChainReader, height: int) -> None:
         """Verify and add a reader's further blocks up to ``height``. **Raises** VerificationError, TransientError."""
         for wanted in range(max(self.height + 1, reader.first), height + 1):
             block = reader.block(wanted)
             if block is not None and has_body(block):
-                self.add(read_block_figures(require_certified(reader.light_client, block, wanted)))
+                self.add(read_block_measurements(require_certified(reader.light_client, block, wanted)))
 
     def build_table(self, params: ChainParams, sites: Sequence[SiteNodes], metric: str) -> SiteTable | None:
         """Return the table under the newest ``params``, or None if there is no site or no block."""

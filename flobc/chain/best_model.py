@@ -57,6 +57,6 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
 
 def describe_best(best: BestModel, metric: str, newest: int) -> str:
     """Return the height and the metric of the best model, in a chain of height ``newest``."""
-    figure = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
+    value = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
     doubt = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
-    return f"height {best.height}, validators' {metric} {figure:.4f}{doubt}"
+    return f"height {best.height}, validators' {metric} {value:.4f}{doubt}"

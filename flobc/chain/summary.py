@@ -104,7 +104,7 @@ class BlockSummary:
         return row | {f"test_{name}": value for name, value in test.items()}
 
 
-def read_figures(genesis: Genesis, header: Header) -> dict[str, float]:
+def read_header_metrics(genesis: Genesis, header: Header) -> dict[str, float]:
     """Return the validators' loss and metric of the parent's model by name, as far as the header states them."""
     stated = {"loss": header.loss, genesis.metric_name: header.metric}
     return {name: value / SCORE_ONE for name, value in stated.items() if value is not None}
@@ -125,7 +125,7 @@ def summarize_block(
 ) -> BlockSummary:
     """Return the summary of a block with its body. ``log_bytes`` and ``test`` are as in ``BlockSummary``."""
     header = block.header
-    figures = read_figures(genesis, header)
+    metrics = read_header_metrics(genesis, header)
     staleness = [decision.staleness for decision in block.accepted]
     rejected = Counter(map(describe_outcome, block.rejected))
     votes_ms = [
@@ -136,8 +136,8 @@ def summarize_block(
         closing=header.closing.name.lower(),
         backstop=header.backstop.name.lower(),
         metric_name=None if genesis.metric is None else genesis.metric.name,
-        metric=figures.get(genesis.metric_name),
-        loss=figures.get("loss"),
+        metric=metrics.get(genesis.metric_name),
+        loss=metrics.get("loss"),
         accepted=len(staleness),
         rejected=dict(sorted(rejected.items())),
         unused=len(block.body.decisions) - len(staleness) - rejected.total(),

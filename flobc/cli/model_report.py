@@ -133,12 +133,12 @@ def show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
 def print_site_table(table: SiteTable | None) -> None:
     """Print the table of sites, if there is one, and what to check."""
     if table is not None:
-        print_site_figures(table)
+        print_site_measurements(table)
         for warning in list_site_warnings(table):
             print(show_text(warning))
 
 
-def print_site_figures(table: SiteTable) -> None:
+def print_site_measurements(table: SiteTable) -> None:
     """Print the table of sites and its meaning. Of many sites, print those first that stand out."""
     shown = sorted(table.rows, key=lambda row: not row.remark)[:_LISTED]
     print()

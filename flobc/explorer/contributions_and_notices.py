@@ -11,7 +11,7 @@ import numpy as np
 from flobc.analysis.contribution import Account, ContributionTotals, Statement
 from flobc.analysis.overfitting import Losses, describe_rise
 from flobc.analysis.problem_notices import Advice, Notice, decode_symptoms, find_notices
-from flobc.analysis.site_table import WINDOW, BlockFigures, SiteTable, SiteTotals
+from flobc.analysis.site_table import WINDOW, BlockMeasurements, SiteTable, SiteTotals
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.explorer.sqlite_index import Index, Row
 from flobc.protocol.genesis import Genesis
@@ -42,7 +42,7 @@ class IndexedSites:
                 self._totals = SiteTotals()
             rows = self._index.select("SELECT figures FROM signs WHERE height > ? ORDER BY height", self._totals.height)
             for row in rows:
-                self._totals.add(BlockFigures(**json.loads(row["figures"])))
+                self._totals.add(BlockMeasurements(**json.loads(row["figures"])))
             return self._totals.build_table(params, self._sites, self._metric)
 
 

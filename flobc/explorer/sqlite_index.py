@@ -25,7 +25,7 @@ from typing import IO, Any
 
 from flobc.analysis.contribution import estimate_block
 from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
-from flobc.analysis.site_table import read_block_figures
+from flobc.analysis.site_table import read_block_measurements
 from flobc.chain import summary
 from flobc.chain.summary import explain_outcome, has_scores
 from flobc.errors import UsageError
@@ -413,7 +413,7 @@ class Index:
         if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
             return
         params = (entry.configuration or self._first).params
-        figures = json.dumps(vars(read_block_figures(entry.block)))
+        figures = json.dumps(vars(read_block_measurements(entry.block)))
         self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(params, entry.block)), figures)])
         if params.scoring.mode == "joint":
             rows = [

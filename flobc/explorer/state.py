@@ -397,13 +397,13 @@ class Explorer:
         title, stated = self.curves["metric"]
         name = next((name for name, points in tests.items() if points and name != "loss"), stated)
         title = title if name == stated else name
-        figures = [Headline(title, value, height, "test set") for height, value in tests.get(name, ())]
-        figures += [
+        metrics = [Headline(title, value, height, "test set") for height, value in tests.get(name, ())]
+        metrics += [
             Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, "validators' data")
             for row in blocks
             if name == stated and row["metric"] is not None
         ]
-        return max(figures, key=lambda figure: figure.height, default=None)
+        return max(metrics, key=lambda headline: headline.height, default=None)
 
     def _on_change(self, condition: FollowerStatus) -> None:
         self.hub.notify()

@@ -15,7 +15,7 @@ from flobc.analysis.site_table import describe_cells, list_cells, read_site_tabl
 from flobc.chain.offchain_metadata import Annotations, SiteNodes, StudySummary
 from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
-from flobc.chain.summary import read_figures
+from flobc.chain.summary import read_header_metrics
 from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError
@@ -139,7 +139,9 @@ def _describe_validation(reader: ChainReader, height: int) -> str:
         reader.light_client.require_link(child.header, child.certificate, child.header.parent, height + 1)
     except FlobcError:
         return f"The export could not read block {height + 1}, which has the validators' figures of this model."
-    figures = ", ".join(f"{name} {_show(value)}" for name, value in read_figures(reader.genesis, child.header).items())
+    figures = ", ".join(
+        f"{name} {_show(value)}" for name, value in read_header_metrics(reader.genesis, child.header).items()
+    )
     return f"Block {height + 1} certifies these medians of this model on the validators' data: {figures or 'none'}."
 
 

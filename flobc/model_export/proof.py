@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.stores import decode_model
-from flobc.analysis.site_table import SiteTable, SiteTotals, read_block_figures
+from flobc.analysis.site_table import SiteTable, SiteTotals, read_block_measurements
 from flobc.chain.block_checks import require_body, require_certified
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
@@ -352,7 +352,7 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
         last = block.header
         heights = range(heights.start or block.height, block.height + 1)
         trained.update({item.trainer for item in block.body.decisions})
-        totals.add(read_block_figures(block))
+        totals.add(read_block_measurements(block))
         updates = max([updates, *(header.updates for header in block.body.headers)])
     if last is not None and (head is None or last != head.header):
         raise DataError(f"{BLOCKS} does not end with the model's block")

@@ -43,8 +43,8 @@ def get_monitored(genesis: Genesis, name: str) -> ChainMetric:
 
 def _get_merit(header: Header, metric: ChainMetric) -> int | None:
     """Return a number that is higher for a better parent model, or None if the header has no such metric."""
-    figure = header.loss if metric == LOSS else header.metric
-    return figure if figure is None or metric.higher_is_better else -figure
+    value = header.loss if metric == LOSS else header.metric
+    return value if value is None or metric.higher_is_better else -value
 
 
 def choose_best(

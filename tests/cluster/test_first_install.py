@@ -20,10 +20,10 @@ import httpx
 import pytest
 from kubernetes.utils import parse_quantity
 
-from tests.support.boards import BOARDS
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.engine import ROOT
 from tests.support.cluster.release import PATIENCE_S, Release
+from tests.support.dashboards import DASHBOARDS
 from tests.support.images import IMAGES
 from tests.support.prometheus import Prometheus
 
@@ -67,8 +67,8 @@ def fill_in(expression: str) -> str:
     return expression.replace("$namespace", "flobc").replace("$release", "flobc")
 
 
-def list_targets(board: dict[str, Any]) -> list[dict[str, Any]]:
-    return [target for panel in board["panels"] for target in panel.get("targets", ())]
+def list_targets(dashboard: dict[str, Any]) -> list[dict[str, Any]]:
+    return [target for panel in dashboard["panels"] for target in panel.get("targets", ())]
 
 
 def ask_grafana(grafana: httpx.Client, target: dict[str, Any]) -> bool:
@@ -127,7 +127,7 @@ class TestTheCommandsOfTheReadme:
             roles = ("trainer", "validator", "ledger", "explorer")
             expected = {pod: "up" for role in roles for pod in shell.release.list_ready(role)}
             shell.release.wait_until("every service is scraped", lambda: prometheus.read_targets() == expected)
-            for path in BOARDS:
+            for path in DASHBOARDS:
                 queries = [fill_in(target["expr"]) for target in list_targets(json.loads(path.read_text()))]
                 answers = [prometheus.query(query.replace("$__rate_interval", "1m")) for query in queries]
                 assert any(answers), path.name
@@ -141,10 +141,10 @@ class TestTheCommandsOfTheReadme:
             shell.release.forward("service/flobc-grafana", shell.pages["service/flobc-grafana"]) as address,
             httpx.Client(base_url=f"http://{address}", timeout=PATIENCE_S) as grafana,
         ):
-            for path in BOARDS:
-                board = json.loads(path.read_text())
-                served = grafana.get(f"/api/dashboards/uid/{board['uid']}").raise_for_status().json()["dashboard"]
-                assert len(list_targets(served)) == len(list_targets(board))
+            for path in DASHBOARDS:
+                dashboard = json.loads(path.read_text())
+                served = grafana.get(f"/api/dashboards/uid/{dashboard['uid']}").raise_for_status().json()["dashboard"]
+                assert len(list_targets(served)) == len(list_targets(dashboard))
                 answers = [ask_grafana(grafana, target) for target in list_targets(served)]
                 assert any(answers), path.name
 

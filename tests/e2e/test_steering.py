@@ -15,7 +15,7 @@ from torch import nn
 from examples.numpy_task import SoftmaxRegression
 from flobc import Examples, TorchTask, TrainSettings, run, split_three_ways
 from flobc.chain.reconfiguration import load_plan_file, send_approvals
-from flobc.chain.summary import read_figures
+from flobc.chain.summary import read_header_metrics
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.learning.task_api.train_settings import decode_train_settings, encode_train_settings
@@ -114,7 +114,9 @@ def test_the_best_model_is_named_kept_and_exported(tmp_path, capsys, monitor, ch
     """CHAIN-35."""
     root = tmp_path / "run"
     result = run(task=TASK, directory=root, rounds=40, epochs=5, patience=3, monitor=monitor, preset="fedavg", **SMALL)
-    figures = {block.height - 1: read_figures(result.state.genesis, block.header)[monitor] for block in result.blocks}
+    figures = {
+        block.height - 1: read_header_metrics(result.state.genesis, block.header)[monitor] for block in result.blocks
+    }
     best = choose(figures, key=figures.get)
     assert 0 < best == result.best_height == result.state.height - 4
     kept = result.stores.models.get(result.blocks[best - 1].header.model)

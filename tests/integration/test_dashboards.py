@@ -1,4 +1,4 @@
-"""Every panel of every board has data: real services, a real Prometheus, each query with its variables filled in."""
+"""Every dashboard panel has data: real services, a real Prometheus, each query with its variables filled in."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
-from tests.support.boards import BOARDS, load_panels
 from tests.support.certificates import build_authority, build_tls
 from tests.support.chart import CHART
+from tests.support.dashboards import DASHBOARDS, load_panels
 from tests.support.prometheus import Prometheus, find_program, running_prometheus, write_hastened
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
 from tests.support.topics import append_all
@@ -150,7 +150,7 @@ def looked_at(system: WholeSystem) -> Iterator[Callable[[], None]]:
 
 def list_queries() -> Iterator[tuple[str, str]]:
     """Every query of every panel as Grafana would send it, and where it stands."""
-    for path in BOARDS:
+    for path in DASHBOARDS:
         for panel in load_panels(path):
             for target in panel["targets"]:
                 yield f"{path.stem}: {panel['title']}", fill_in(target["expr"])
@@ -172,12 +172,12 @@ def read_panel(prometheus: Prometheus, title: str, label: str) -> dict[str, floa
     return {one["metric"][label]: float(one["value"][1]) for one in series if label in one["metric"]}
 
 
-def test_boards_and_alerts_follow_a_changing_chain(system: WholeSystem, prometheus: Prometheus) -> None:
+def test_dashboards_and_alerts_follow_a_changing_chain(system: WholeSystem, prometheus: Prometheus) -> None:
     """Trainers and validators leave and return, and a ledger restarts."""
     start_s = time.time()
     (absent,) = [place for place, asked in list_queries() if "flobc_trainers_absent" in asked]
 
-    def wait_for_boards(ratio: str, stopped: int, changes: int) -> None:
+    def wait_for_dashboards(ratio: str, stopped: int, changes: int) -> None:
         def is_shown() -> bool:
             time.sleep(0.5)  # Prometheus scrapes once a second
             return (
@@ -189,15 +189,15 @@ def test_boards_and_alerts_follow_a_changing_chain(system: WholeSystem, promethe
                 and len(prometheus.query('flobc_model_loss{instance="ledger-0"}')) == 1
             )
 
-        system.wait_until(f"{ratio} on the boards", is_shown)
+        system.wait_until(f"{ratio} on the dashboards", is_shown)
 
-    wait_for_boards("3:4", stopped=0, changes=0)
+    wait_for_dashboards("3:4", stopped=0, changes=0)
     system.kill("ledger-1")
     scale(LocalScaler(system.root), {"trainer": 2, "validator": 3})
-    wait_for_boards("2:3", stopped=1, changes=1)
+    wait_for_dashboards("2:3", stopped=1, changes=1)
     system.restart()
     scale(LocalScaler(system.root), {"trainer": 3, "validator": 4})
-    wait_for_boards("3:4", stopped=0, changes=2)
+    wait_for_dashboards("3:4", stopped=0, changes=2)
     restarts = {one["metric"]["instance"]: one["value"][1] for one in prometheus.query("flobc_restarts > 0")}
     assert restarts == {"ledger-1": "1"}  # nodes that were scaled do not count towards ServiceRestarting
     for asked in (*(asked for _, asked in list_queries()), *prometheus.list_rule_queries()):
@@ -208,11 +208,11 @@ def test_boards_and_alerts_follow_a_changing_chain(system: WholeSystem, promethe
 
 
 def test_a_load_test_s_phases_are_annotations(system: WholeSystem, prometheus: Prometheus) -> None:
-    annotations = [each for path in BOARDS for each in json.loads(path.read_text())["annotations"]["list"]]
+    annotations = [each for path in DASHBOARDS for each in json.loads(path.read_text())["annotations"]["list"]]
 
     def is_shown(*expected: tuple[str, str, str]) -> bool:
         time.sleep(0.5)  # Prometheus scrapes once a second
-        return list(expected) * len(BOARDS) == [
+        return list(expected) * len(DASHBOARDS) == [
             (each["name"], one["metric"]["ratio"], one["metric"]["phase"])
             for each in annotations
             for one in prometheus.query(fill_in(each["expr"]))

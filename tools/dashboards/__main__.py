@@ -13,13 +13,13 @@ from tools.generated import ROOT, write_or_check
 
 FOLDER = ROOT / "charts" / "flobc" / "files" / "dashboards"
 SITE_FOLDER = ROOT / "charts" / "flobc-site" / "files" / "dashboards"
-BOARDS = (training.BOARD, chain.BOARD, services.BOARD, servers.BOARD, scaling.BOARD)
+DASHBOARDS = (training.DASHBOARD, chain.DASHBOARD, services.DASHBOARD, servers.DASHBOARD, scaling.DASHBOARD)
 
 
 def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
-    fresh = {FOLDER / f"{board.uid}.json": draw(board) for board in BOARDS}
-    fresh[SITE_FOLDER / f"{site.BOARD.uid}.json"] = draw(site.BOARD)
+    fresh = {FOLDER / f"{dashboard.uid}.json": draw(dashboard) for dashboard in DASHBOARDS}
+    fresh[SITE_FOLDER / f"{site.DASHBOARD.uid}.json"] = draw(site.DASHBOARD)
     return write_or_check(fresh, arguments, "make dashboards", [*FOLDER.glob("*.json"), *SITE_FOLDER.glob("*.json")])
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tools.dashboards.layout import (
     PER_SECOND,
-    Board,
+    Dashboard,
     Limit,
     Panel,
     Query,
@@ -167,7 +167,7 @@ MEMBERS = Row(
         unit=PER_SECOND,
     ),
 )
-BOARD = Board(
+DASHBOARD = Dashboard(
     "flobc-chain",
     "FLoBC: chain and consensus",
     "Whether rounds close and get certified, and which nodes take part.",

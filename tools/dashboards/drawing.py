@@ -29,7 +29,7 @@ from grafana_foundation_sdk.models.dashboard import (
 )
 
 from flobc.adapters.prometheus.metric_definitions import PHASE_METRIC, PHASE_RENEWAL_S
-from tools.dashboards.layout import CHAIN, Board, Limit, Panel, pick
+from tools.dashboards.layout import CHAIN, Dashboard, Limit, Panel, pick
 
 TAG = "flobc"
 SOURCE = DataSourceRef(type_val="prometheus", uid="${datasource}")
@@ -54,18 +54,18 @@ NO_DATA = {
 PanelBuilder = timeseries.Panel | stat.Panel
 
 
-def draw(board: Board) -> str:
+def draw(layout: Dashboard) -> str:
     """Return a dashboard as JSON."""
     built = (
-        dashboard.Dashboard(board.title)
-        .uid(board.uid)
-        .description(board.description)
+        dashboard.Dashboard(layout.title)
+        .uid(layout.uid)
+        .description(layout.description)
         .tags([TAG])
         .readonly()
         .tooltip(DashboardCursorSync.CROSSHAIR)
         .time("now-30m", "now")
         .refresh("10s")
-        .variables(_build_variables(board))
+        .variables(_build_variables(layout))
         .link(
             dashboard.DashboardLink("FLoBC")
             .type(DashboardLinkType.DASHBOARDS)
@@ -75,7 +75,7 @@ def draw(board: Board) -> str:
         )
     )
     offset = 0
-    for row in board.rows:
+    for row in layout.rows:
         built = built.with_row(dashboard.Row(row.title))
         for panel in row.panels:
             offset += 1
@@ -99,11 +99,11 @@ def _build_annotation(name: str, matcher: str, colour: str) -> dict[str, object]
     return {**built.to_json(), "step": "5s", "titleFormat": "{{ratio}} {{phase}}", "textFormat": "{{release}}"}
 
 
-def _build_variables(board: Board) -> list[Builder[VariableModel]]:
-    namespace = _build_query("namespace", "Namespace", f"label_values({board.found_by}, namespace)")
-    asked = f'label_values({board.found_by}{{namespace=~"$namespace"}}, release)'
-    release = _build_query("release", "Release", asked).multi(board.many).include_all(board.many)
-    if board.many:
+def _build_variables(layout: Dashboard) -> list[Builder[VariableModel]]:
+    namespace = _build_query("namespace", "Namespace", f"label_values({layout.found_by}, namespace)")
+    asked = f'label_values({layout.found_by}{{namespace=~"$namespace"}}, release)'
+    release = _build_query("release", "Release", asked).multi(layout.many).include_all(layout.many)
+    if layout.many:
         release = release.current(VariableOption(text="All", value="$__all"))
     return [dashboard.DatasourceVariable("datasource").label("Source").type("prometheus"), namespace, release]
 

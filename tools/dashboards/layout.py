@@ -75,7 +75,7 @@ class Row:
 
 
 @dataclass(frozen=True)
-class Board:
+class Dashboard:
     """One dashboard.
 
     ``uid``: its file name, and its address in Grafana. ``many``: whether it can show several releases at a time.

@@ -7,7 +7,7 @@ from tools.dashboards.layout import (
     HALF,
     PER_SECOND,
     VALIDATORS_ONLY,
-    Board,
+    Dashboard,
     Panel,
     Query,
     Row,
@@ -140,7 +140,7 @@ WORTH = Row(
         width=HALF,
     ),
 )
-BOARD = Board(
+DASHBOARD = Dashboard(
     "flobc-scaling",
     "FLoBC: scaling experiment",
     "How the numbers of trainers and validators, and the policies, affect speed, cost and model quality.",

@@ -7,7 +7,7 @@ from tools.dashboards.layout import (
     LEDGERS_ONLY,
     PER_SECOND,
     QUARTER,
-    Board,
+    Dashboard,
     Limit,
     Panel,
     Query,
@@ -180,7 +180,7 @@ SPACE = Row(
         unit="bytes",
     ),
 )
-BOARD = Board(
+DASHBOARD = Dashboard(
     "flobc-servers",
     "FLoBC: Kafka and Redis",
     "Lag, latency, throughput and errors of the servers that the chain depends on.",

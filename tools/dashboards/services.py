@@ -7,7 +7,7 @@ from tools.dashboards.layout import (
     HALF,
     PER_SECOND,
     VALIDATORS_ONLY,
-    Board,
+    Dashboard,
     Limit,
     Panel,
     Query,
@@ -194,7 +194,7 @@ USE = Row(
         width=HALF,
     ),
 )
-BOARD = Board(
+DASHBOARD = Dashboard(
     "flobc-services",
     "FLoBC: services RED",
     "Rates, errors and durations of calls and jobs, and the resources of processes.",

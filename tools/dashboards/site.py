@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tools.dashboards.layout import Board, Limit, Panel, Query, Row, pick
+from tools.dashboards.layout import Dashboard, Limit, Panel, Query, Row, pick
 
 
 def _condition(title: str, description: str, condition: str, alert: str) -> Panel:
@@ -61,7 +61,7 @@ BUDGETS = Row(
         Query(pick("flobc_site_ignored_records"), "{{defect}}"),
     ),
 )
-BOARD = Board(
+DASHBOARD = Dashboard(
     "flobc-site",
     "FLoBC: Site",
     "What waits at a site, who is online, and what is spent.",

@@ -7,7 +7,7 @@ from tools.dashboards.layout import (
     HALF,
     PER_SECOND,
     SIXTH,
-    Board,
+    Dashboard,
     Limit,
     Panel,
     Query,
@@ -233,7 +233,7 @@ TRUST = Row(
         unit="percentunit",
     ),
 )
-BOARD = Board(
+DASHBOARD = Dashboard(
     "flobc-training",
     "FLoBC: training story",
     "Whether the model improves, and which trainers contribute to it.",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.analysis.site_table import read_block_figures
+from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_best
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
@@ -284,7 +284,7 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
             block = next(iter(deque(read_folder_blocks(export), maxlen=1)), None)
         if block is None:
             return Training(parse_data_name(options))
-        stated = read_block_figures(block)
+        stated = read_block_measurements(block)
         return Training(parse_data_name(options), tuple(stated.claims.values()), tuple(stated.losses.values()))
     except (OSError, ValueError, KeyError, TypeError, UsageError):  # the tensors alone can still be measured
         return None

@@ -16,10 +16,10 @@ from flobc.chain.local_system_directory import is_system_directory, list_process
 from flobc.chain.offchain_metadata import Annotations, find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
-from flobc.chain.summary import has_scores, read_figures
+from flobc.chain.summary import has_scores, read_header_metrics
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
-from flobc.cli.model_report import print_site_figures
+from flobc.cli.model_report import print_site_measurements
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import compute_header_digest
@@ -70,7 +70,7 @@ def status(location: ChainLocation, console: Console) -> None:
     data |= describe_members(annotations) | ({"study_facts": facts} if facts else {})
     console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
     if table is not None and not console.json:
-        print_site_figures(table)
+        print_site_measurements(table)
 
 
 def show_members(annotations: Annotations) -> Iterator[tuple[str, str]]:
@@ -137,14 +137,14 @@ def describe_chain(
     configuration = reader.find_configuration()
     params = configuration.params
     head = reader.require_block(height).header if height else None
-    figures = {} if head is None else read_figures(genesis, head)
+    metrics = {} if head is None else read_header_metrics(genesis, head)
     core = find_core_state(reader)
     return {
         "height": height,
         "head": None if head is None else compute_header_digest(head).hex(),
         "chain_id": get_chain_id(genesis).hex(),
-        **({"validated_model": height - 1} if figures else {}),
-        **{f"validation_{name}": value for name, value in figures.items()},
+        **({"validated_model": height - 1} if metrics else {}),
+        **{f"validation_{name}": value for name, value in metrics.items()},
         **({"tested_model": max(tests)} if tests else {}),
         **describe_test(tests[max(tests)] if tests else {}),
         **({} if path is None else describe_run(path, genesis)),

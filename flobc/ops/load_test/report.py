@@ -115,7 +115,7 @@ class LoadResults:
         return max(self.points, key=lambda point: point.updates_per_s.mean, default=None)
 
 
-def compute_figures(plan: LoadPlan, measurements: Sequence[Measurement]) -> LoadResults:
+def compute_results(plan: LoadPlan, measurements: Sequence[Measurement]) -> LoadResults:
     """Return the results of all steps that were measured at least once."""
     by_step = {step: [each for each in measurements if each.step == step] for step in plan.steps}
     measured = [step for step in plan.steps if by_step[step]]
@@ -195,10 +195,10 @@ def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement],
     )
 
 
-def draw(figures: LoadResults, output: Path) -> None:
+def draw(results: LoadResults, output: Path) -> None:
     """Draw throughput with its confidence intervals, and percentiles of round times, as PNG and SVG files."""
-    series = select_series(figures.points)
-    points = [*series, *(point for point in figures.points if point not in series)]
+    series = select_series(results.points)
+    points = [*series, *(point for point in results.points if point not in series)]
     indices = range(len(points))
     names = tuple(point.step.name for point in points)
     rates = []
@@ -208,11 +208,11 @@ def draw(figures: LoadResults, output: Path) -> None:
             xs, estimates = zip(*drawn, strict=True)
             intervals = list(map(get_interval, estimates))
             rates.append(Line(name, xs, [each.mean for each in estimates], intervals, bars=True, is_joined=False))
-    fit = figures.fit
+    fit = results.fit
     if fit is not None:
         places = range(len(series))
         rates.append(Line("fitted curve", places, [fit.compute(point.step.trainers) for point in series]))
-        if figures.saturated is not None:  # otherwise it is mostly noise, and dwarfs the measurements
+        if results.saturated is not None:  # otherwise it is mostly noise, and dwarfs the measurements
             rates.append(Line("its maximum", places, [fit.ceiling] * len(series)))
     rounds = [
         Line(name, indices, [getattr(point, f"round_{name}_s") for point in points]) for name in ("p50", "p95", "p99")
@@ -239,27 +239,27 @@ _TITLES = (
 
 def write_report(plan: LoadPlan, target: str, output: Path, measurements: Sequence[Measurement]) -> None:
     """Write ``report.csv``, ``report.json``, ``report.md`` and pictures into ``output``."""
-    figures = compute_figures(plan, measurements)
+    results = compute_results(plan, measurements)
     texts = {
-        "report.csv": _build_csv(figures),
-        "report.json": build_json(describe(plan, target, figures), allow_nan=False),
-        "report.md": build_markdown(plan, target, figures, measurements),
+        "report.csv": _build_csv(results),
+        "report.json": build_json(describe(plan, target, results), allow_nan=False),
+        "report.md": build_markdown(plan, target, results, measurements),
     }
     write_files(output, texts)
-    if figures.points:
-        draw(figures, output)
+    if results.points:
+        draw(results, output)
 
 
-def _build_csv(figures: LoadResults) -> str:
+def _build_csv(results: LoadResults) -> str:
     """Return one line per step, with the CPU usage of each role in the last columns."""
     rows = []
-    for point in figures.points:
+    for point in results.points:
         row = describe_point(point)
         for name in ("computing_s", "waiting_s", "cores"):
             del row[name]
             row |= {f"{name}_{role}": value for role, value in getattr(point, name).items()}
         rows.append(row)
-    return build_csv([*_TITLES, *(f"cores_{role}" for role in figures.roles)], rows)
+    return build_csv([*_TITLES, *(f"cores_{role}" for role in results.roles)], rows)
 
 
 def describe_point(point: StepResult) -> dict[str, object]:
@@ -270,15 +270,15 @@ def describe_point(point: StepResult) -> dict[str, object]:
     return {"ratio": point.step.name, **data.pop("step").model_dump(), **data}
 
 
-def describe(plan: LoadPlan, target: str, figures: LoadResults) -> dict[str, object]:
+def describe(plan: LoadPlan, target: str, results: LoadResults) -> dict[str, object]:
     """Return the whole report as JSON data."""
-    fit = figures.fit
-    best = figures.best
-    saturated = figures.saturated
+    fit = results.fit
+    best = results.best
+    saturated = results.saturated
     return {
         "plan": plan.describe(),
         "target": target,
-        "points": [describe_point(point) for point in figures.points],
+        "points": [describe_point(point) for point in results.points],
         "fit": None
         if fit is None
         else {
@@ -289,24 +289,24 @@ def describe(plan: LoadPlan, target: str, figures: LoadResults) -> dict[str, obj
         },
         "best": None if best is None else best.step.name,
         "saturated": None if saturated is None else saturated.step.name,
-        "conclusion": figures.conclusion,
+        "conclusion": results.conclusion,
     }
 
 
-def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
+def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
     """Say in a few sentences which ratio saturates the system."""
-    best = figures.best
-    fit = figures.fit
-    marked = [point for point in figures.points if point.marked]
+    best = results.best
+    fit = results.fit
+    marked = [point for point in results.points if point.marked]
     if best is None:
         return "There are no measurements yet."
     words = f"Highest throughput: {best.updates_per_s} updates/s at {best.step.name}."
     if marked:
         words += (
-            f" At {len(marked)} of {len(figures.points)} points, a machine used more than {plan.max_machine_share:.0%} "
+            f" At {len(marked)} of {len(results.points)} points, a machine used more than {plan.max_machine_share:.0%} "
             "of its processors. These points are marked and excluded from the curve, because the machine limited them."
         )
-    passes = [point.passes for point in select_fitted(figures.points)]
+    passes = [point.passes for point in select_fitted(results.points)]
     if not is_equal_work(passes):
         return (
             f"{words} The steps are not comparable, because their rounds had {min(passes):.2g} to {max(passes):.2g} "
@@ -316,20 +316,20 @@ def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
         return f"{words} Too few points to find the saturating ratio: it takes three different numbers of trainers."
     if not math.isfinite(fit.knee):
         return f"{words} No saturation: each trainer adds as much throughput as the first one."
-    if figures.saturated is None:  # the knee would be an extrapolation, often of noise
+    if results.saturated is None:  # the knee would be an extrapolation, often of noise
         return f"{words} No ratio of this plan saturates the system."
     bend = (
         f"Beyond {fit.knee:.1f} trainers, each further trainer adds less than half as much throughput as the first "
         f"one. The curve's maximum is {fit.ceiling:.3g} updates/s"
     )
-    if all(point.step.trainers >= fit.knee for point in figures.points):
+    if all(point.step.trainers >= fit.knee for point in results.points):
         return f"{words} {bend}. Every ratio of this plan has more trainers than that; try fewer."
-    return f"{words} {bend}. **{figures.saturated.step.name} saturates the system.**"
+    return f"{words} {bend}. **{results.saturated.step.name} saturates the system.**"
 
 
-def describe_quiet(figures: LoadResults) -> str:
+def describe_quiet(results: LoadResults) -> str:
     """Say whether other processes worked on the measured machines, because they make the system slower."""
-    known = [(point.others_share, point.step.name) for point in figures.points if point.others_share is not None]
+    known = [(point.others_share, point.step.name) for point in results.points if point.others_share is not None]
     if not known:
         return "It is unknown how busy the machines were with other processes."
     share, name = max(known)
@@ -341,28 +341,28 @@ def describe_quiet(figures: LoadResults) -> str:
     )
 
 
-def build_markdown(plan: LoadPlan, target: str, figures: LoadResults, measurements: Sequence[Measurement]) -> str:
+def build_markdown(plan: LoadPlan, target: str, results: LoadResults, measurements: Sequence[Measurement]) -> str:
     """Return the report for people."""
     lines = [
         f"# Load test: {plan.name}",
         "",
-        describe_finding(plan, figures),
+        describe_finding(plan, results),
         "",
-        describe_quiet(figures) if figures.points else "",
+        describe_quiet(results) if results.points else "",
         "",
         *_build_deadlines(measurements),
-        *_build_joining(figures),
-        *_build_table(figures),
+        *_build_joining(results),
+        *_build_table(results),
         "",
         f"{INTERVALS} Each repeat gives one value. Percentiles cover the "
         "rounds of all repeats. Efficiency is the throughput per trainer, relative to the step with the fewest "
         "trainers. Machine is the highest CPU usage in any repeat, and others is the part of it that did not belong to "
         "the load test; *marked* points are excluded from the curve.",
         "",
-        f"![Throughput by ratio]({THROUGHPUT}.png) ![Round times by ratio]({ROUNDS}.png)" if figures.points else "",
+        f"![Throughput by ratio]({THROUGHPUT}.png) ![Round times by ratio]({ROUNDS}.png)" if results.points else "",
         "",
-        *_build_fit(figures),
-        *_build_waiting(figures),
+        *_build_fit(results),
+        *_build_waiting(results),
         "## Method",
         "",
         *_build_conditions(plan, target, measurements),
@@ -373,7 +373,7 @@ def build_markdown(plan: LoadPlan, target: str, figures: LoadResults, measuremen
             f"- {measurement.step.name}, repeat {measurement.repeat}: {describe_checks(measurement)}"
             for measurement in measurements
         ),
-        *(["", "## Conclusion", "", figures.conclusion] if figures.conclusion else []),
+        *(["", "## Conclusion", "", results.conclusion] if results.conclusion else []),
     ]
     return "\n".join(lines) + "\n"
 
@@ -389,19 +389,19 @@ def _build_deadlines(measurements: Sequence[Measurement]) -> list[str]:
     ]
 
 
-def _build_joining(figures: LoadResults) -> list[str]:
+def _build_joining(results: LoadResults) -> list[str]:
     parts = [
         f"{show_count(point.joining_blocks, 'block')} at {point.step.name}"
-        for point in figures.points
+        for point in results.points
         if point.joining_blocks is not None
     ]
     return [f"Once added trainers were ready, all took part within {', '.join(parts)}.", ""] if parts else []
 
 
-def _build_table(figures: LoadResults) -> list[str]:
+def _build_table(results: LoadResults) -> list[str]:
     titles = [
         *("trainers : validators", "updates/s", "accepted", "round p50 (s)", "p95 (s)", "p99 (s)", "efficiency"),
-        *("machine", "others", *(f"{role} (cores)" for role in figures.roles), "repeats (rounds)"),
+        *("machine", "others", *(f"{role} (cores)" for role in results.roles), "repeats (rounds)"),
     ]
     rows = [
         [
@@ -411,18 +411,18 @@ def _build_table(figures: LoadResults) -> list[str]:
             *(f"{seconds:.3g}" for seconds in (point.round_p50_s, point.round_p95_s, point.round_p99_s)),
             f"{point.efficiency:.0%}",
             *("?" if each is None else f"{each:.0%}" for each in (point.machine_share, point.others_share)),
-            *(f"{point.cores.get(role, 0.0):.2g}" for role in figures.roles),
+            *(f"{point.cores.get(role, 0.0):.2g}" for role in results.roles),
             f"{point.repeats} ({point.rounds})",
         ]
-        for point in figures.points
+        for point in results.points
     ]
     return build_table(titles, rows)
 
 
-def _build_waiting(figures: LoadResults) -> list[str]:
+def _build_waiting(results: LoadResults) -> list[str]:
     titles = [f"{role} {verb} (s)" for role in SCALED_ROLES for verb in ("computes", "waits")]
     rows = []
-    for point in figures.points:
+    for point in results.points:
         parts = [part.get(role) for role in SCALED_ROLES for part in (point.computing_s, point.waiting_s)]
         seconds = ["?" if each is None else f"{each:.3g}" for each in parts]
         rows.append([point.step.name, *seconds, f"{point.passes:.2g}", point.limit])
@@ -436,11 +436,11 @@ def _build_waiting(figures: LoadResults) -> list[str]:
     ]
 
 
-def _build_fit(figures: LoadResults) -> list[str]:
-    fit = figures.fit
+def _build_fit(results: LoadResults) -> list[str]:
+    fit = results.fit
     if fit is None:
         return []
-    names = ", ".join(point.step.name for point in select_fitted(figures.points))
+    names = ", ".join(point.step.name for point in select_fitted(results.points))
     return [
         f"The curve: a round with T trainers takes {fit.fixed_s:.3g} s + T x {fit.per_trainer_s:.3g} s (least squares "
         f"over {names}).",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_bench
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
-from flobc.ops.load_test.report import LoadResults, compute_figures, write_report
+from flobc.ops.load_test.report import LoadResults, compute_results, write_report
 from flobc.ops.load_test.targets import OwnSystem, Target
 from flobc.ops.local.system import Say
 from flobc.text.formatting import show_count
@@ -33,7 +33,7 @@ def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadResu
             _measure(plan, target, missing, file, say)
     finally:
         write_report(plan, target.name, output, file.load())
-    return compute_figures(plan, file.load())
+    return compute_results(plan, file.load())
 
 
 def _measure(

@@ -181,7 +181,7 @@ class _Forest:
     def draw(self) -> bytes:
         title = _shorten(capitalise(self._summary.get_title(self._summary.main)), 2 * _LONGEST_LABEL)
         self._drawing.write(0, self._y, "Site", font_weight="bold")
-        self._write_figures(list(count_measured(self._summary, Line("", ()))), f"{title} (95 % CI)", "bold")
+        self._write_numbers(list(count_measured(self._summary, Line("", ()))), f"{title} (95 % CI)", "bold")
         for stratum in self._summary.strata:
             self._add_stratum(stratum)
         bottom = self._y + _ROW * 3 / 4
@@ -190,7 +190,7 @@ class _Forest:
         self._drawing.add_x_axis(self._scale, bottom, title)
         return self._drawing.encode(bottom + _AXIS)
 
-    def _write_figures(self, counts: Sequence[str], estimate: str, weight: str) -> None:
+    def _write_numbers(self, counts: Sequence[str], estimate: str, weight: str) -> None:
         for right, text in (*zip(_COUNTS, counts, strict=False), (_WIDTH - 2, estimate)):
             self._drawing.write(right, self._y, text, "end", font_weight=weight)
 
@@ -211,7 +211,7 @@ class _Forest:
         if (found := line.estimate(self._summary.main)) is None:
             drawing.write(_WIDTH - 2, y, _shorten(line.gap, 3 * _LONGEST_LABEL), "end", fill=_GREY, font_style="italic")
             return
-        self._write_figures(list(count_measured(self._summary, line).values()), show_interval(found), weight)
+        self._write_numbers(list(count_measured(self._summary, line).values()), show_interval(found), weight)
         low, high = map(self._scale, _get_ends(found))
         x = self._scale(found.value)
         if line.is_pooled:

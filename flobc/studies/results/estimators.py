@@ -48,10 +48,10 @@ def build_estimate(value: float, error: float, degrees: int) -> Estimate | None:
     """Return a rounded estimate, or None if it is not finite."""
     if not (abs(value) <= LARGEST and error <= LARGEST):
         return None
-    return Estimate(value=round_figure(value), error=round_figure(error), degrees=max(1, degrees))
+    return Estimate(value=round_statistic(value), error=round_statistic(error), degrees=max(1, degrees))
 
 
-def round_figure(value: float) -> float:
+def round_statistic(value: float) -> float:
     """Keep six digits. Pooling needs no more, and further ones would only tell about single rows."""
     return float(f"{value:.6g}")
 

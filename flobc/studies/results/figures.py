@@ -2,6 +2,8 @@
 
 All counts refer to patients, and None stands for a hidden one. Another site may have written the statistics, so every
 assumption of the results page is checked here.
+
+The code calls them *figures*, like the field of a signed report, whose name is part of a stored format.
 """
 
 from __future__ import annotations

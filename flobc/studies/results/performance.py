@@ -17,7 +17,7 @@ from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, Tas
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.studies.results import estimators
 from flobc.studies.results.cohort import count_classes, count_persons, limit_outliers, shows_few_patients
-from flobc.studies.results.estimators import Array, Statistic, build_estimate, compute_mean, round_figure
+from flobc.studies.results.estimators import Array, Statistic, build_estimate, compute_mean, round_statistic
 from flobc.studies.results.figures import (
     LARGEST,
     METRICS,
@@ -203,7 +203,7 @@ def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int)
         rows = (start <= quantile) & (quantile < stop)
         influence = compute_mean(calibration.varying[rows]).influence
         observed = Statistic(calibration.observed[rows].mean(), influence).estimate(persons[rows])
-        predicted = round_figure(calibration.predicted[rows].mean())
+        predicted = round_statistic(calibration.predicted[rows].mean())
         if observed is None or not abs(predicted) <= LARGEST:
             return ()
         smallest = _count_smallest_cell(calibration.observed[rows], persons[rows])

@@ -1,4 +1,4 @@
-"""The table of sites: its figures, which site stands out, and what that site is told."""
+"""The table of sites: its measurements, which site stands out, and what that site is told."""
 
 from dataclasses import replace
 
@@ -7,7 +7,7 @@ import pytest
 
 from flobc import TorchTask, TrainSettings, run
 from flobc.analysis.problem_notices import BlockSymptoms, find_notices, list_site_warnings
-from flobc.analysis.site_table import BlockFigures, SiteTotals, list_cells
+from flobc.analysis.site_table import BlockMeasurements, SiteTotals, list_cells
 from flobc.chain.offchain_metadata import SiteNodes
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.tasks import get_task
@@ -19,13 +19,13 @@ WEST = SITES[2].trainer
 PARAMS = ChainParams()
 
 
-def build_figures(share=1 / 3, loss=0.2, others=0.2, norm=10, claim=100):
-    """Return a block's figures with these values of west. ``others`` is the loss of the other sites."""
+def build_measurements(share=1 / 3, loss=0.2, others=0.2, norm=10, claim=100):
+    """Return a block's measurements with these values of west. ``others`` is the loss of the other sites."""
 
     def deal(role, usual, own):
         return {getattr(site, role).hex(): own if site.name == "west" else usual for site in SITES}
 
-    return BlockFigures(
+    return BlockMeasurements(
         height=0,
         claims=deal("trainer", 100, claim),
         shares=deal("trainer", (1 - share) / 2, share),
@@ -38,15 +38,16 @@ def build_figures(share=1 / 3, loss=0.2, others=0.2, norm=10, claim=100):
 
 def build_table(blocks, params=PARAMS, first=1):
     totals = SiteTotals()
-    for height, figures in enumerate(blocks, first):
-        totals.add(replace(figures, height=height))
+    for height, measurements in enumerate(blocks, first):
+        totals.add(replace(measurements, height=height))
     return totals.build_table(params, SITES, "accuracy")
 
 
 def test_shares_are_means_over_all_steps_and_an_agreed_size_replaces_the_claim():
-    no_step = replace(build_figures(), shares={}, losses={}, metrics={})
+    no_step = replace(build_measurements(), shares={}, losses={}, metrics={})
     table = build_table(
-        [build_figures(share=0.5), build_figures(share=0.1, loss=0.3), no_step], set_sizes(PARAMS, {WEST: 200})
+        [build_measurements(share=0.5), build_measurements(share=0.1, loss=0.3), no_step],
+        set_sizes(PARAMS, {WEST: 200}),
     )
     titles, rows = list_cells(table)
     assert titles == ["site", "size", "share", "by size", "validation loss", "validation accuracy"]
@@ -56,7 +57,7 @@ def test_shares_are_means_over_all_steps_and_an_agreed_size_replaces_the_claim()
 
 
 def test_the_figures_of_an_older_model_are_not_shown():
-    row = build_table([build_figures(), replace(build_figures(), losses={}, metrics={})]).rows[0]
+    row = build_table([build_measurements(), replace(build_measurements(), losses={}, metrics={})]).rows[0]
     assert (row.validation_loss, row.validation_metric) == (None, None)
 
 
@@ -76,15 +77,15 @@ def test_the_figures_of_an_older_model_are_not_shown():
     ],
 )
 def test_what_stands_out(values, finding):
-    assert [row.finding for row in build_table([build_figures(**values)] * 3).rows] == [None, None, finding]
+    assert [row.finding for row in build_table([build_measurements(**values)] * 3).rows] == [None, None, finding]
 
 
 def test_a_misfit_must_repeat_and_last_and_only_block_1_has_first_updates():
-    bad, good = build_figures(loss=3), build_figures()
+    bad, good = build_measurements(loss=3), build_measurements()
     tables = [
         build_table([good, bad, bad]),
         build_table([bad] * 5 + [good]),
-        build_table([build_figures(norm=50)], first=2),
+        build_table([build_measurements(norm=50)], first=2),
     ]
     assert [table.rows[2].finding for table in tables] == [None] * 3
 
@@ -92,21 +93,21 @@ def test_a_misfit_must_repeat_and_last_and_only_block_1_has_first_updates():
 @pytest.mark.parametrize(("size", "finding"), [(10, "misfit"), (500, None)])
 def test_tiny_sites_with_lucky_losses_make_no_site_stand_out(size, finding):
     south = SiteNodes("south", b"t" * 32, b"v" * 32)
-    figures = build_figures(loss=1.5)
+    measurements = build_measurements(loss=1.5)
     totals = SiteTotals()
     for height in (1, 2, 3):
-        totals.add(replace(figures, height=height, losses={**figures.losses, south.validator.hex(): 1.2}))
+        totals.add(replace(measurements, height=height, losses={**measurements.losses, south.validator.hex(): 1.2}))
     assert totals.build_table(set_sizes(PARAMS, {south.trainer: size}), [*SITES, south], "").rows[3].finding == finding
 
 
 @pytest.mark.parametrize(("size", "loss", "finding"), [(100, 1.8, None), (10_000, 1.8, "misfit"), (100, 2, "misfit")])
 def test_a_loss_from_few_examples_must_be_further_above_the_others(size, loss, finding):
-    figures = build_figures(loss=loss, others=0.8, claim=size, share=size / (size + 200))
-    assert build_table([figures] * 3).rows[2].finding == finding
+    measurements = build_measurements(loss=loss, others=0.8, claim=size, share=size / (size + 200))
+    assert build_table([measurements] * 3).rows[2].finding == finding
 
 
 def test_a_site_is_told_of_the_mark_and_the_mark_ends_the_warning():
-    blocks = [build_figures(loss=3, share=0.05)] * 3
+    blocks = [build_measurements(loss=3, share=0.05)] * 3
     (warning,) = list_site_warnings(build_table(blocks))
     assert warning.endswith("codes, units and labels. If its data is right, train again with --known-to-differ west.")
     marked = build_table(blocks, set_known_to_differ(PARAMS, [WEST]))
@@ -126,7 +127,7 @@ def test_a_site_is_told_of_the_mark_and_the_mark_ends_the_warning():
 def test_a_late_small_share_is_no_notice_if_the_model_fits_the_site(values, left_out, kinds):
     causes = ({WEST: "harm"}, {}) if left_out else ({}, {WEST: "trust"})
     recent = [BlockSymptoms(height, True, False, *causes, (), ()) for height in (1, 2, 3)]
-    assert [notice.kind for notice in find_notices(recent, build_table([build_figures(**values)] * 3))] == kinds
+    assert [notice.kind for notice in find_notices(recent, build_table([build_measurements(**values)] * 3))] == kinds
     assert len(find_notices(recent, None)) == 1
 
 
@@ -147,6 +148,6 @@ def test_among_sites_with_their_own_mixes_only_shuffled_labels_are_named(mistake
 
 
 def test_of_two_sites_both_are_to_be_checked():
-    table = build_table([build_figures(loss=3)] * 3)
+    table = build_table([build_measurements(loss=3)] * 3)
     assert "check both" not in list_site_warnings(table)[0]
     assert "check both" in list_site_warnings(replace(table, rows=table.rows[1:]))[0]

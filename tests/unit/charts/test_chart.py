@@ -319,7 +319,7 @@ def test_a_budget_leaves_a_quorum(example: str) -> None:
     assert (f"{release}-explorer" in budgets) is (values.get("explorer", {}).get("replicas", 1) > 1)
 
 
-def test_the_default_fits_minikube_even_with_its_boards() -> None:
+def test_the_default_fits_minikube_even_with_its_dashboards() -> None:
     """`minikube start` leaves 2,816 MiB and 1.2 CPUs to a release."""
     items = render({"monitoring": {"bundled": {"enabled": True}}})
     requests = [

@@ -1,4 +1,4 @@
-"""Which pods are monitored, and by which labels boards and alerts know them."""
+"""Which pods are monitored, and by which labels dashboards and alerts know them."""
 
 import json
 import os
@@ -106,7 +106,7 @@ def test_the_notes_say_how_to_open_grafana_and_prometheus() -> None:
     assert "grafana" not in render_files({})["NOTES.txt"]
 
 
-def test_the_bundled_redis_tells_its_limit_to_boards_and_alerts(tmp_path: Path) -> None:
+def test_the_bundled_redis_tells_its_limit_to_dashboards_and_alerts(tmp_path: Path) -> None:
     """Without a limit, nobody can say when it is full."""
     program, port = shutil.which("redis-server"), find_free_port("127.0.0.1")
     if program is None:

@@ -266,7 +266,7 @@ def test_two_releases_share_no_name() -> None:
     assert all(name.startswith("lab-") for name in named)
 
 
-def test_rules_and_boards_come_from_files(tmp_path: Path) -> None:
+def test_rules_and_dashboards_come_from_files(tmp_path: Path) -> None:
     """What other parts of the project put into ``files/`` becomes objects, with no change of the chart."""
     shutil.copytree(CHART, tmp_path / "flobc")
     (tmp_path / "flobc" / "files" / "rules").mkdir(exist_ok=True)
@@ -280,9 +280,9 @@ def test_rules_and_boards_come_from_files(tmp_path: Path) -> None:
     texts = [files[f"flobc/templates/{name}.yaml"] for name in ("monitoring", "prometheus", "grafana")]
     items = [item for text in texts for item in yaml.safe_load_all(text) if item]
     assert find(items, "PrometheusRule", "r1-flobc-stalled")["spec"]["groups"][0]["name"] == "stalled"
-    board = find(items, "ConfigMap", "r1-flobc-dashboard-round")
-    assert json.loads(board["data"]["round.json"]) == {"title": "{{round}}"}
-    assert board["metadata"]["labels"]["grafana_dashboard"] == "1"
+    dashboard = find(items, "ConfigMap", "r1-flobc-dashboard-round")
+    assert json.loads(dashboard["data"]["round.json"]) == {"title": "{{round}}"}
+    assert dashboard["metadata"]["labels"]["grafana_dashboard"] == "1"
     (volume,) = [volume for volume in get_pod(items, "r1-flobc-grafana")["volumes"] if volume["name"] == "boards"]
     maps = [find(items, "ConfigMap", source["configMap"]["name"]) for source in volume["projected"]["sources"]]
     mounted = {name for each in maps for name in each["data"]}

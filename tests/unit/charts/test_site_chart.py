@@ -251,9 +251,9 @@ def test_the_alerts_and_the_dashboard_arrive_unchanged() -> None:
     items = render_site(rules={"enabled": True}, dashboards={"enabled": True})
     rules = yaml.safe_load((SITE_CHART / "files/rules/site.yaml").read_text())
     assert find(items, "PrometheusRule", "south-site")["spec"] == rules
-    board = find(items, "ConfigMap", "south-site-dashboard")
-    assert board["data"] == {"flobc-site.json": (SITE_CHART / "files/dashboards/flobc-site.json").read_text()}
-    assert board["metadata"]["labels"]["grafana_dashboard"] == "1"
+    dashboard = find(items, "ConfigMap", "south-site-dashboard")
+    assert dashboard["data"] == {"flobc-site.json": (SITE_CHART / "files/dashboards/flobc-site.json").read_text()}
+    assert dashboard["metadata"]["labels"]["grafana_dashboard"] == "1"
 
 
 def test_the_smallest_number_of_patients_reaches_the_policy() -> None:

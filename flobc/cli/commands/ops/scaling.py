@@ -149,10 +149,10 @@ def load_test(
 
     plan = load_load_plan(plan_file)
     with open_system(plan, target, ledger, kafka, keep, console) as system:
-        figures = run_load(plan, system, out, console.say)
-    finding = describe_finding(plan, figures).replace("**", "")
-    words = f"The report is in {out / 'report.md'}.\n{finding}\n{figures.conclusion}"
-    console.answer(describe(plan, system.name, figures), words)
+        results = run_load(plan, system, out, console.say)
+    finding = describe_finding(plan, results).replace("**", "")
+    words = f"The report is in {out / 'report.md'}.\n{finding}\n{results.conclusion}"
+    console.answer(describe(plan, system.name, results), words)
 
 
 @contextmanager

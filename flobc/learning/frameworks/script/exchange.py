@@ -188,8 +188,8 @@ class Exchange:
             layer.training = is_training
 
     def _evaluate(self) -> Reply:
-        figures, weight, examples = self._loop.evaluate()
-        parts = [part for part in self._ranks.gather((name_figures(figures) if weight else {}, weight)) if part[1]]
+        metrics, weight, examples = self._loop.evaluate()
+        parts = [part for part in self._ranks.gather((name_metrics(metrics) if weight else {}, weight)) if part[1]]
         if not parts:
             raise UsageError("The script's validation data has no batch; check the data, and drop_last.")
         weights = [weight for _, weight in parts]
@@ -204,19 +204,19 @@ class Exchange:
         return Reply()
 
 
-def name_figures(figures: Mapping[str, Any]) -> dict[str, float]:
+def name_metrics(metrics: Mapping[str, Any]) -> dict[str, float]:
     """Return an evaluation's single numbers, by their own and by plain names. **Raises** UsageError without a loss.
 
-    >>> name_figures({"val_loss": 0.5, "acc": 0.9, "per_class": [1, 2]})
+    >>> name_metrics({"val_loss": 0.5, "acc": 0.9, "per_class": [1, 2]})
     {'val_loss': 0.5, 'acc': 0.9, 'loss': 0.5, 'accuracy': 0.9}
     """
-    named = {name: float(value) for name, value in figures.items() if hasattr(value, "real") and not np.ndim(value)}
+    named = {name: float(value) for name, value in metrics.items() if hasattr(value, "real") and not np.ndim(value)}
     for name, value in list(named.items()):
         plain = _AFFIX.sub("", name)
         named.setdefault("accuracy" if _ACCURACY.fullmatch(plain) else plain, value)
     if "loss" not in named:
         raise UsageError(
-            f"The script's validation gives {', '.join(figures) or 'no figure'}, but validators need a loss; report "
+            f"The script's validation gives {', '.join(metrics) or 'no metric'}, but validators need a loss; report "
             "one as loss or val_loss, of a single data set."
         )
     if named.get("accuracy", 0) > 1:

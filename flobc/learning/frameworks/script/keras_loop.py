@@ -74,10 +74,10 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
 
     def _evaluate(self) -> tuple[Mapping[str, Any], int, int]:
         inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(self._validation)
-        figures = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
+        metrics = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
         self.model.train()  # fit does this only when an epoch begins
         self._validated = self._validated or _count_validation(inputs)
-        return figures, self._validated, self._validated
+        return metrics, self._validated, self._validated
 
     def _reset_optimizer(self) -> None:
         # The counter of steps stays, because the schedule follows it.

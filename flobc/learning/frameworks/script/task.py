@@ -197,10 +197,10 @@ class ScriptTask:
     def get_chain_metric(self) -> ChainMetric | None:
         """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""
         metric = self._describe().metric
-        figures = self._evaluate(self._get_node(*self._own), self._read_first()).figures
-        if metric is not None and metric.name not in figures:
-            raise UsageError(f"{self.name} names the metric {metric.name}, but measures only {', '.join(figures)}.")
-        return metric or (ACCURACY if ACCURACY.name in figures else None)
+        metrics = self._evaluate(self._get_node(*self._own), self._read_first()).figures
+        if metric is not None and metric.name not in metrics:
+            raise UsageError(f"{self.name} names the metric {metric.name}, but measures only {', '.join(metrics)}.")
+        return metric or (ACCURACY if ACCURACY.name in metrics else None)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Let a node's script take its next steps from ``vector``, of shape (D,). **Raises** DataError, UsageError."""

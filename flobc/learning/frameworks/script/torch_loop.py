@@ -50,9 +50,9 @@ def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, fl
     seen = 0
     for batch in batches:
         result = measure(batch)
-        figures = dict(result) if isinstance(result, Mapping) else {"loss": result}
-        size = int(figures.pop("examples", count_batch(batch) or 1))
-        for name, value in figures.items():
+        metrics = dict(result) if isinstance(result, Mapping) else {"loss": result}
+        size = int(metrics.pop("examples", count_batch(batch) or 1))
+        for name, value in metrics.items():
             sums[name] += size * float(value)
         seen += size
     examples = count_validation(batches, seen) if hasattr(batches, "batch_sampler") else seen
@@ -77,9 +77,9 @@ def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, 
             "FLoBC cannot compute the loss of a validation batch. For pairs of inputs and labels, give flobc.federate "
             "loss=FUNCTION; for other batches, evaluate=FUNCTION (`flobc docs scripts`)."
         )
-    figures = {"loss": value.mean()}
+    metrics = {"loss": value.mean()}
     scores: Any = outputs.get("logits") if isinstance(outputs, Mapping) else outputs
     is_flat = isinstance(scores, Tensor) and isinstance(labels, Tensor) and (scores.dim(), labels.dim()) == (2, 1)
     if is_flat and scores.shape[1] > 1 and not labels.is_floating_point():
-        figures["accuracy"] = (scores.argmax(1) == labels.to(scores.device))[labels >= 0].float().mean()
-    return figures
+        metrics["accuracy"] = (scores.argmax(1) == labels.to(scores.device))[labels >= 0].float().mean()
+    return metrics

@@ -33,9 +33,9 @@ def join(
         control = dict(vars(trainer.control))
         # Only validators evaluate. With this filter, the Trainer would leave out the batches that a model fails on.
         trainer.args.logging_nan_inf_filter = False
-        figures = trainer.evaluate(validation)
+        metrics = trainer.evaluate(validation)
         vars(trainer.control).update(control)  # a bad candidate is no reason for early stopping
-        return figures, validated, validated
+        return metrics, validated, validated
 
     class FederationCallback(TrainerCallback):
         def on_train_begin(self, *_: Any, **__: Any) -> None:

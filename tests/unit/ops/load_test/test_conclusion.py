@@ -10,8 +10,8 @@ import pytest
 from flobc.ops.load_test.conclusion import describe_conclusion, find_limit
 from flobc.ops.load_test.measurement import Measurement
 from flobc.ops.load_test.plan import LoadStep
-from flobc.ops.load_test.report import build_markdown, compute_figures
-from tests.unit.ops.load_test.test_figures import PLAN, STEPS, measure
+from flobc.ops.load_test.report import build_markdown, compute_results
+from tests.unit.ops.load_test.test_load_results import PLAN, STEPS, measure
 
 
 def build_busy(trainer: float, validator: float, **changes: Any) -> Measurement:
@@ -60,7 +60,7 @@ def test_how_many_validators(rounds_s: tuple[float, ...], changes: dict[str, Any
 
 def test_the_report_separates_waiting_and_ends_with_the_conclusion() -> None:
     measurements = [build_busy(0.7, 0.2), measure(STEPS[2])]
-    text = build_markdown(PLAN, "here", compute_figures(PLAN, measurements), measurements)
+    text = build_markdown(PLAN, "here", compute_results(PLAN, measurements), measurements)
     assert "| 7:3 | 1.4 | 0.6 | 0.4 | 1.6 | 1 | trainers |" in text
     assert "| 5:5 | ? | ? | ? | ? | 1 | unknown |" in text
     assert text.splitlines()[-1].startswith("At 7:3, trainers limit the speed")
@@ -68,6 +68,6 @@ def test_the_report_separates_waiting_and_ends_with_the_conclusion() -> None:
 
 def test_repeated_scoring_is_not_taken_for_saturation() -> None:
     measurements = [replace(measure(step), passes=4 + step.trainers) for step in STEPS]
-    figures = compute_figures(PLAN, measurements)
-    assert figures.fit is None
-    assert "The steps are not comparable" in build_markdown(PLAN, "here", figures, measurements)
+    results = compute_results(PLAN, measurements)
+    assert results.fit is None
+    assert "The steps are not comparable" in build_markdown(PLAN, "here", results, measurements)

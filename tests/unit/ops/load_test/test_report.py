@@ -12,9 +12,9 @@ import pytest
 
 from flobc.ops.load_test.measurement import Measurement
 from flobc.ops.load_test.plan import Drain, LoadPlan, LoadStep, Window
-from flobc.ops.load_test.report import build_markdown, compute_figures, describe_finding, write_report
+from flobc.ops.load_test.report import build_markdown, compute_results, describe_finding, write_report
 from flobc.ops.load_test.runner import START_S, compute_min_s, show_minutes
-from tests.unit.ops.load_test.test_figures import PLAN, STEPS, measure
+from tests.unit.ops.load_test.test_load_results import PLAN, STEPS, measure
 
 BUSY = 9
 
@@ -95,7 +95,7 @@ def test_a_report_of_one_point_names_no_ratio_that_saturates(tmp_path: Path) -> 
 def test_the_finding_says_which_ratio_saturates(per_trainer_s: float, words: str) -> None:
     """The knee is at 0.414 * 2 s / per_trainer_s trainers."""
     measurements = [measure(step, round_s=2.0 + per_trainer_s * step.trainers) for step in STEPS]
-    assert words in describe_finding(PLAN, compute_figures(PLAN, measurements))
+    assert words in describe_finding(PLAN, compute_results(PLAN, measurements))
 
 
 @pytest.mark.parametrize("other", [70, 100])
@@ -117,7 +117,7 @@ def test_points_that_are_not_joined_keep_their_intervals(tmp_path: Path) -> None
 
 def test_the_report_states_what_the_chain_ran_with_and_where_it_waited() -> None:
     measurements = [replace(measure(STEPS[1]), settings="sync ssp", deadlines=2)] * 2 + [measure(STEPS[0])]
-    text = build_markdown(PLAN, "a release", compute_figures(PLAN, measurements), measurements)
+    text = build_markdown(PLAN, "a release", compute_results(PLAN, measurements), measurements)
     assert [line for line in text.splitlines() if "ran with" in line] == ["- at 7:3, the chain ran with `sync ssp`"]
     assert "**4 rounds waited for the deadline** (at 7:3)" in text
 

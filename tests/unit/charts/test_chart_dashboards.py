@@ -1,4 +1,4 @@
-"""Grafana's boards: what is committed is what is generated, and every panel says what it needs to say."""
+"""Grafana's dashboards: what is committed is what is generated, and every panel says what it needs to say."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ import pytest
 import yaml
 
 from flobc.adapters.prometheus import CATALOGUE
-from tests.support.boards import load_panels
 from tests.support.chart import ROOT
+from tests.support.dashboards import load_panels
 from tests.support.metric_names import find_names, find_unknown_names
 from tests.support.prometheus import run_promtool
 
-BOARDS = sorted(ROOT.glob("charts/*/files/dashboards/*.json"))
+DASHBOARDS = sorted(ROOT.glob("charts/*/files/dashboards/*.json"))
 ELSEWHERE = {
     "flobc_min_interval_seconds": "a load test reads it",
-    "flobc_build_info": "the boards' variables ask for it",
-    "flobc_trigger_effect_ratio": "it is for one validator's operator, and all members may see the boards",
+    "flobc_build_info": "the dashboards' variables ask for it",
+    "flobc_trigger_effect_ratio": "it is for one validator's operator, and all members may see the dashboards",
 }
 """Metrics that no panel and no rule asks for, and why there are such."""
 THRESHOLD = re.compile(r"> (\d+(?:\.\d+)?)$")
@@ -33,7 +33,7 @@ def load_rules() -> list[dict[str, Any]]:
     return [rule for path in paths for group in yaml.safe_load(path.read_text())["groups"] for rule in group["rules"]]
 
 
-every_board = pytest.mark.parametrize("path", BOARDS, ids=lambda path: path.stem)
+every_dashboard = pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
 
 
 def test_what_is_committed_is_what_is_generated() -> None:
@@ -43,8 +43,8 @@ def test_what_is_committed_is_what_is_generated() -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def test_there_are_the_boards_that_the_manual_names() -> None:
-    assert {path.stem.removeprefix("flobc-") for path in BOARDS} == {
+def test_there_are_the_dashboards_that_the_manual_names() -> None:
+    assert {path.stem.removeprefix("flobc-") for path in DASHBOARDS} == {
         "training",
         "chain",
         "services",
@@ -54,7 +54,7 @@ def test_there_are_the_boards_that_the_manual_names() -> None:
     }
 
 
-@every_board
+@every_dashboard
 def test_every_panel_says_what_it_shows_and_of_whom(path: Path) -> None:
     recorded = {rule["record"] for rule in load_rules() if "record" in rule}
     titles = [panel["title"] for panel in load_panels(path)]
@@ -74,17 +74,17 @@ def test_every_panel_says_what_it_shows_and_of_whom(path: Path) -> None:
             assert target["legendFormat"], name
 
 
-@every_board
-def test_boards_let_one_choose_and_lead_to_each_other(path: Path) -> None:
-    board = json.loads(path.read_text())
-    assert board["uid"] == path.stem
-    assert [variable["name"] for variable in board["templating"]["list"]] == ["datasource", "namespace", "release"]
-    (link,) = board["links"]
+@every_dashboard
+def test_dashboards_let_one_choose_and_lead_to_each_other(path: Path) -> None:
+    dashboard = json.loads(path.read_text())
+    assert dashboard["uid"] == path.stem
+    assert [variable["name"] for variable in dashboard["templating"]["list"]] == ["datasource", "namespace", "release"]
+    (link,) = dashboard["links"]
     assert (link["type"], link["tags"], link["includeVars"], link["keepTime"]) == ("dashboards", ["flobc"], True, True)
-    assert board["tags"] == ["flobc"]
+    assert dashboard["tags"] == ["flobc"]
 
 
-@every_board
+@every_dashboard
 def test_no_panel_lies_on_another(path: Path) -> None:
     taken: set[tuple[int, int]] = set()
     for panel in json.loads(path.read_text())["panels"]:
@@ -95,7 +95,7 @@ def test_no_panel_lies_on_another(path: Path) -> None:
         taken |= cells
 
 
-@every_board
+@every_dashboard
 def test_numbers_are_shown_as_they_are(path: Path) -> None:
     """Grafana's unit "short" makes 3 K of block 3012, and "cps" writes c/s."""
     for panel in load_panels(path):
@@ -106,7 +106,7 @@ def test_a_panel_with_a_line_for_each_service_has_room_for_their_names() -> None
     """A legend below the lines takes a third of the panel at most, and is cut there."""
     places = {
         panel["options"]["legend"]["placement"]
-        for path in BOARDS
+        for path in DASHBOARDS
         for panel in load_panels(path)
         if panel["type"] == "timeseries" and "{{instance}}" in panel["targets"][0]["legendFormat"]
     }
@@ -126,7 +126,7 @@ def test_a_panel_with_a_line_for_each_service_has_room_for_their_names() -> None
 )
 def test_the_loss_crosses_its_line_when_the_alert_fires(tmp_path: Path, best: str, newest: str, shown: float) -> None:
     """A loss of 0.009 is 300 times one of 0.00003, and nothing is wrong."""
-    (panel,) = [panel for path in BOARDS for panel in load_panels(path) if "ModelRegressed" in panel["description"]]
+    (panel,) = [panel for path in DASHBOARDS for panel in load_panels(path) if "ModelRegressed" in panel["description"]]
     asked = panel["targets"][0]["expr"].replace("$namespace", "n").replace("$release", "r")
     (rule,) = [rule for rule in load_rules() if rule.get("alert") == "ModelRegressed"]
     labels = '{namespace="n", release="r"}'
@@ -148,7 +148,9 @@ def test_the_loss_crosses_its_line_when_the_alert_fires(tmp_path: Path, best: st
 
 
 def test_a_panel_shows_the_state_of_the_service_with_the_newest_block(tmp_path: Path) -> None:
-    (panel,) = [panel for path in BOARDS for panel in load_panels(path) if panel["title"].startswith("Loss by ratio")]
+    (panel,) = [
+        panel for path in DASHBOARDS for panel in load_panels(path) if panel["title"].startswith("Loss by ratio")
+    ]
     chain = 'namespace="n", release="r"'
     series = {f'flobc_height{{{chain}, instance="explorer"}}': 99}
     for name, height, ratio, loss in (("a", 3, "4:3", 7), ("b", 90, "2:5", 2), ("c", 90, "2:5", 2)):
@@ -169,7 +171,7 @@ def test_a_panel_shows_the_state_of_the_service_with_the_newest_block(tmp_path: 
 
 def test_every_alert_is_a_threshold_of_some_panel() -> None:
     limits: dict[str, set[float]] = {}
-    for path in BOARDS:
+    for path in DASHBOARDS:
         for panel in load_panels(path):
             for alert in re.findall(r"Alert: (\w+) \(`flobc docs \1`\)\.", panel["description"]):
                 steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"]
@@ -185,7 +187,7 @@ def test_every_alert_is_a_threshold_of_some_panel() -> None:
 
 def test_whatever_is_counted_is_shown_or_watched() -> None:
     asked = {rule["expr"] for rule in load_rules()}
-    asked |= {target["expr"] for path in BOARDS for panel in load_panels(path) for target in panel["targets"]}
-    asked |= {each["expr"] for path in BOARDS for each in json.loads(path.read_text())["annotations"]["list"]}
+    asked |= {target["expr"] for path in DASHBOARDS for panel in load_panels(path) for target in panel["targets"]}
+    asked |= {each["expr"] for path in DASHBOARDS for each in json.loads(path.read_text())["annotations"]["list"]}
     used = {re.sub(r"_(?:bucket|sum|count)$", "", name) for expression in asked for name in find_names(expression)}
     assert {metric.name for metric in CATALOGUE} - used == ELSEWHERE.keys()

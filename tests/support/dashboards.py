@@ -1,4 +1,4 @@
-"""The committed boards of Grafana, panel by panel."""
+"""The committed Grafana dashboards, panel by panel."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 
 from tests.support.chart import CHART
 
-BOARDS = sorted((CHART / "files" / "dashboards").glob("*.json"))
+DASHBOARDS = sorted((CHART / "files" / "dashboards").glob("*.json"))
 
 
 def load_panels(path: Path) -> list[dict[str, Any]]:
-    """Every panel of a board but the rows' headings."""
+    """Every panel of a dashboard but the rows' headings."""
     return [panel for panel in json.loads(path.read_text())["panels"] if panel["type"] != "row"]

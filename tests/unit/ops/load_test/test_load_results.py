@@ -8,7 +8,7 @@ import pytest
 
 from flobc.ops.load_test.measurement import Measurement, compute_percentile
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
-from flobc.ops.load_test.report import Fit, compute_figures
+from flobc.ops.load_test.report import Fit, compute_results
 from flobc.report.confidence_intervals import estimate_mean
 
 FIXED_S, PER_TRAINER_S = 2.0, 0.25
@@ -51,19 +51,19 @@ def test_percentiles_are_of_the_nearest_rank(share: float, expected: int) -> Non
 
 
 def test_the_curve_is_found_and_says_where_it_bends() -> None:
-    figures = compute_figures(PLAN, [measure(step) for step in STEPS])
-    assert figures.fit is not None
-    assert figures.fit.fixed_s == pytest.approx(FIXED_S)
-    assert figures.fit.per_trainer_s == pytest.approx(PER_TRAINER_S)
-    assert figures.fit.ceiling == pytest.approx(1 / PER_TRAINER_S)
-    knee = figures.fit.knee
-    first = figures.fit.compute(1e-6) / 1e-6
-    one_more = (figures.fit.compute(knee + 1e-4) - figures.fit.compute(knee)) / 1e-4
+    results = compute_results(PLAN, [measure(step) for step in STEPS])
+    assert results.fit is not None
+    assert results.fit.fixed_s == pytest.approx(FIXED_S)
+    assert results.fit.per_trainer_s == pytest.approx(PER_TRAINER_S)
+    assert results.fit.ceiling == pytest.approx(1 / PER_TRAINER_S)
+    knee = results.fit.knee
+    first = results.fit.compute(1e-6) / 1e-6
+    one_more = (results.fit.compute(knee + 1e-4) - results.fit.compute(knee)) / 1e-4
     assert one_more == pytest.approx(first / 2, rel=1e-3)
-    assert figures.saturated is not None
-    assert figures.saturated.step == LoadStep(trainers=5, validators=5)  # the first with at least 3.3 trainers
-    assert figures.best is not None
-    assert figures.best.step == LoadStep(trainers=9, validators=1)
+    assert results.saturated is not None
+    assert results.saturated.step == LoadStep(trainers=5, validators=5)  # the first with at least 3.3 trainers
+    assert results.best is not None
+    assert results.best.step == LoadStep(trainers=9, validators=1)
 
 
 def test_a_point_of_a_busy_machine_is_marked_and_not_fitted() -> None:
@@ -71,46 +71,46 @@ def test_a_point_of_a_busy_machine_is_marked_and_not_fitted() -> None:
         measure(step, round_s=100.0 if step.trainers == 9 else None, share=0.9 if step.trainers == 9 else 0.5)
         for step in STEPS
     ]
-    figures = compute_figures(PLAN, bent)
-    assert [point.marked for point in figures.points] == [True, False, False, False, False]
-    assert figures.fit is not None
-    assert figures.fit.per_trainer_s == pytest.approx(PER_TRAINER_S)
+    results = compute_results(PLAN, bent)
+    assert [point.marked for point in results.points] == [True, False, False, False, False]
+    assert results.fit is not None
+    assert results.fit.per_trainer_s == pytest.approx(PER_TRAINER_S)
 
 
 def test_one_busy_repeat_marks_the_point_and_two_points_are_no_curve() -> None:
     measurements = [measure(step, repeat, share=0.81 if repeat == 2 else 0.1) for step in STEPS for repeat in (1, 2)]
-    assert all(point.marked for point in compute_figures(PLAN, measurements).points)
-    assert compute_figures(PLAN, measurements).fit is None
-    assert compute_figures(PLAN, [measure(step) for step in STEPS[:2]]).fit is None
-    assert compute_figures(PLAN, []).points == ()
+    assert all(point.marked for point in compute_results(PLAN, measurements).points)
+    assert compute_results(PLAN, measurements).fit is None
+    assert compute_results(PLAN, [measure(step) for step in STEPS[:2]]).fit is None
+    assert compute_results(PLAN, []).points == ()
 
 
 def test_what_nobody_measured_of_a_machine_is_not_marked() -> None:
-    (point,) = compute_figures(PLAN, [measure(STEPS[0], share=None)]).points
+    (point,) = compute_results(PLAN, [measure(STEPS[0], share=None)]).points
     assert (point.machine_share, point.marked) == (None, False)
 
 
 def test_updates_that_grow_with_every_trainer_have_no_knee() -> None:
-    figures = compute_figures(PLAN, [measure(step, round_s=2.0) for step in STEPS])
-    assert figures.fit == Fit(pytest.approx(2.0), 0.0)
-    assert math.isinf(figures.fit.knee)
-    assert figures.saturated is None
-    assert [point.efficiency for point in figures.points] == pytest.approx([1.0] * 5)
+    results = compute_results(PLAN, [measure(step, round_s=2.0) for step in STEPS])
+    assert results.fit == Fit(pytest.approx(2.0), 0.0)
+    assert math.isinf(results.fit.knee)
+    assert results.saturated is None
+    assert [point.efficiency for point in results.points] == pytest.approx([1.0] * 5)
 
 
 def test_efficiency_is_against_the_step_with_the_fewest_trainers() -> None:
-    figures = compute_figures(PLAN, [measure(step) for step in STEPS])
+    results = compute_results(PLAN, [measure(step) for step in STEPS])
     alone = 1 / (FIXED_S + PER_TRAINER_S)
-    for point in figures.points:
+    for point in results.points:
         expected = 1 / (FIXED_S + PER_TRAINER_S * point.step.trainers) / alone
         assert point.efficiency == pytest.approx(expected)
 
 
 def test_repeats_make_one_point() -> None:
-    figures = compute_figures(
+    results = compute_results(
         PLAN, [measure(STEPS[0], repeat, round_s=seconds) for repeat, seconds in ((1, 3.0), (2, 4.5))]
     )
-    (point,) = figures.points
+    (point,) = results.points
     assert (point.repeats, point.rounds, point.round_p50_s, point.round_p99_s) == (2, 8, 3.0, 4.5)
     assert point.updates_per_s.mean == pytest.approx((3.0 + 2.0) / 2)
     assert (point.updates_per_s.low, point.updates_per_s.high) == pytest.approx((0, 2.5 + 12.706205 * 0.5))
