@@ -510,11 +510,11 @@ redis:
 grpc:
   # Mutual TLS, for all roles or for none. Each Secret contains tls.crt and tls.key.
   tls:
-    # The Trainers' Secret.
+    # The trainers' Secret.
     trainer: ""
-    # The Validators' Secret; the certificate must contain their host names.
+    # The validators' Secret; the certificate must contain their host names.
     validator: ""
-    # The Ledgers' Secret; the certificate must contain their host names. `helm test` uses it as well.
+    # The ledgers' Secret; the certificate must contain their host names. `helm test` uses it as well.
     ledger: ""
     # The Secret with which the explorer connects to ledgers.
     explorer: ""

@@ -104,7 +104,7 @@ class Proxy(Protocol):
         """End the login and the connections of a study or a job, if it has any."""
 
     def list_refusals(self) -> Sequence[str]:
-        """Return the connections that were refused."""
+        """Describe the connections that were recently refused."""
 
 
 class Inbox(Protocol):

@@ -90,9 +90,7 @@ def describe(
     encoding = read_encoding(loaded.encoding, str(file))
     if out is not None:
         write_json(out, loaded.encoding)
-        console.say(
-            f"{out} has exact statistics and rare values; to describe private data to others, use --statistics."
-        )
+        console.say(f"{out} has exact numbers and rare values; to describe private data to others, use --statistics.")
     if statistics is not None:
         write_json(statistics, compute_statistics(loaded.training, encoding))
         if rare := list_rare_classes(encoding, Persons(loaded.training, encoding)):

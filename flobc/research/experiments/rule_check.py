@@ -63,7 +63,7 @@ class RuleCheck:
 
 
 def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
-    """Try whether your own rule gives the same bits under the conditions in which validators differ.
+    """Check whether your own rule gives the same bits under the conditions in which validators differ.
 
     This takes some seconds. It can find a fault, but cannot prove that there is none (`flobc docs plugins`).
 

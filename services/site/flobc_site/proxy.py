@@ -100,7 +100,7 @@ class SiteProxy:
             client.tunnels.close()
 
     def list_refusals(self) -> list[str]:
-        """Return the connections that were refused."""
+        """Describe the connections that were recently refused."""
         with self._reporting:
             hosts = self._load_hosts() if self._refusals else ()
             self._refusals = {

@@ -184,7 +184,7 @@ class LocalRunner:
             started.process.kill()
 
     def list_refusals(self) -> Sequence[str]:
-        """Return the connections that were refused."""
+        """Describe the connections that were recently refused."""
         return self._proxy.list_refusals()
 
     @cached_property
