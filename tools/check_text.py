@@ -41,16 +41,17 @@ FORBIDDEN = re.compile(
         + [rf"(?<![\w.)}}/-])/(?:{'|'.join(MACHINE_FOLDERS)})/"]
     )
 )
-# Phrases that read as translated, each with the plain form.
+# Phrases that read as translated, each with the plain form. They begin with literal text, which is fast to search.
 UNCLEAR_PHRASES = {
-    r"(?:models?|modules?|layers?) of (?:Keras|transformers|peft|timm|torch|Lightning)(?!')": "a Keras model",
-    r"(?:at most|at least|up to) so (?:many|much|often)": "at most this many",
-    r"charts? of a site": "the site chart",
-    r"tasks? (?:written )?in numpy": "a NumPy task",
-    r"(?:study|tasks?) without code": "a no-code study",
-    r"Grafana(?:'s)? boards?": "dashboard",
-    r"mend(?:s|ed|ing)?(?!\()": "fix",
-    r'(?<=""")See ``[\w.]+``\.(?=""")': "Return the newest block.",
+    r"mod(?:el|ule)s? of (?:keras|transformers|peft|timm|torch|lightning)\b(?!')": "a Keras model",
+    r"at (?:most|least) so (?:many|much|often)\b": "at most this many",
+    r"charts? of a site\b": "the site chart",
+    r"tasks? (?:written )?in numpy\b": "a NumPy task",
+    r"study without\scode\b": "a no-code study",
+    r"tasks? without code\b": "a no-code task",
+    r"grafana(?:'s)? boards?\b": "dashboard",
+    r" mend(?:s|ed|ing)?[ .,]": "fix",
+    r'"""see ``[\w.]+``\."""': "Return the newest block.",
 }
 UNCHECKED_PROSE = ("tests/", "docs/research/reports/")
 """Tests quote old texts, and reports are the output of earlier runs."""
@@ -72,9 +73,13 @@ def find_words(text: str) -> Iterator[tuple[int, str]]:
 
 def find_phrases(text: str) -> Iterator[tuple[int, str]]:
     """Yield line and description of each unclear phrase."""
+    text = text.lower()
     for pattern, plain in UNCLEAR_PHRASES.items():
-        for match in re.finditer(rf"\b{pattern}(?!\w)", text, re.IGNORECASE):
-            yield text.count("\n", 0, match.start()) + 1, f"'{match.group()}' is unclear; write it like '{plain}'"
+        for match in re.finditer(pattern, text):
+            yield (
+                text.count("\n", 0, match.start()) + 1,
+                f"'{match.group().strip()}' is unclear; write it like '{plain}'",
+            )
 
 
 def find_sizes(text: str) -> Iterator[tuple[int, str]]:
