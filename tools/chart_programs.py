@@ -11,9 +11,9 @@ from typing import Any, get_args
 
 from flobc.config.parameters import PARAMETERS, list_options
 from flobc.learning.tasks.image_classification import list_models
-from flobc.learning.tasks.registry import shipped_names
 from flobc.learning.tasks.simulated_sites import DATA_SETS, DIFFERENCES, MAX_SITES, MISTAKES
 from flobc.learning.tasks.synthetic import SyntheticOptions
+from flobc.learning.user_code.task_names import shipped_names
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 

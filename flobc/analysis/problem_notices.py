@@ -28,14 +28,13 @@ from flobc.analysis.site_table import (
     is_repeated,
     read_block_measurements,
 )
-from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import Annotations, SiteNodes
+from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Closing, Decision, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.joint_scoring import read_loss
 from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.params import ChainParams
-from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.light_client import LightClient, require_certified
 from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 
 Kind = Literal["left_out", "small_share", "large_claim", "backstop", "no_progress", "site_data", "absent"]

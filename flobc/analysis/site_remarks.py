@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Sequence
 
 from flobc.analysis.site_table import has_body
-from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.protocol.blocks import Block, Closing, Reason
+from flobc.protocol.roles.light_client import require_certified
 from flobc.text.formatting import show_count
 
 

@@ -17,18 +17,20 @@ import statistics
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
-from flobc.analysis.site_tests import SiteTests
-from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import SiteNodes
-from flobc.chain.readers import ChainReader
+from flobc.chain.annotations import SiteNodes
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, compute_progress, read_loss
 from flobc.protocol.params import ChainParams, is_trust_by_evidence
+from flobc.protocol.roles.light_client import require_certified
 from flobc.protocol.trust import get_agreed_sizes
+
+if TYPE_CHECKING:
+    from flobc.analysis.site_tests import SiteTests
+    from flobc.chain.readers import ChainReader
 
 WINDOW = 10
 """Number of newest blocks from which findings and notices are computed."""

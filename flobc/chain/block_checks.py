@@ -11,7 +11,7 @@ from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, TransientError, VerificationError, VersionError
 from flobc.learning.task_api.model_digest import compute_encoded_digest
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
-from flobc.protocol.blocks import BLOCK_VERSION, Block, find_body_defect
+from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -21,7 +21,7 @@ from flobc.protocol.consensus.state import (
 )
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, ModelSpec
-from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.light_client import LightClient, require_body, require_certified
 
 RETRY_S = 0.5
 
@@ -32,38 +32,6 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
     **Raises** VerificationError, and DataError if the block is missing.
     """
     return require_certified(reader.light_client, reader.require_block(height), height)
-
-
-def require_certified(client: LightClient, block: Block, height: int) -> Block:
-    """Return the block that a source gave for ``height``, if it is certified and has its own body.
-
-    **Raises** VerificationError.
-    """
-    if block.height != height:
-        raise VerificationError(height, "CHAIN-8", f"the block stored at this height is block {block.height}")
-    client.require_certified(block.header, block.certificate)
-    require_body(block)
-    return block
-
-
-def require_body(block: Block) -> None:
-    """Check that a block's body matches its header, and that its update headers are signed.
-
-    **Raises** VerificationError.
-    """
-    if block.version != BLOCK_VERSION:
-        raise VerificationError(block.height, "CHAIN-8", f"the block has version {block.version}, not {BLOCK_VERSION}")
-    defect = find_body_defect(block.header, block.body)
-    if defect is not None:
-        raise VerificationError(block.height, *defect)
-    for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
-        if (header.trainer, header.base_height, header.k) != (decision.trainer, decision.base_height, decision.k):
-            name = decision.update.hex()[:12]
-            raise VerificationError(
-                block.height,
-                "CHAIN-7",
-                f"the decision on update {name} names another trainer, base or k than the update's header",
-            )
 
 
 def require_blocks(reader: ChainReader) -> None:

@@ -7,8 +7,9 @@ from flobc.chain.block_checks import damage_breaks, require_model_digest
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
 from flobc.learning.task_api.task import Vector
-from flobc.node.aggregation import Sources, UpdateEngine, is_complete
+from flobc.node.aggregation import Sources, UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
+from flobc.node.payload_transfer import is_complete
 from flobc.node.round_results import build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import (

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
-from flobc.chain.readers import ChainReader
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.protocol.consensus.state import ChainState
+
+if TYPE_CHECKING:
+    from flobc.chain.readers import ChainReader
 
 
 def compute_spending(state: ChainState) -> dict[bytes, float]:

@@ -17,7 +17,7 @@ from flobc.adapters.grpc import BlobClient
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.best_model import read_pruned_best
-from flobc.chain.block_checks import require_body, require_same
+from flobc.chain.block_checks import require_same
 from flobc.chain.local_system_directory import find_model, is_system_directory, load_best, load_plan
 from flobc.chain.model_history import build_entry
 from flobc.chain.readers import ChainReader, open_chain
@@ -32,7 +32,7 @@ from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.light_client import LightClient, require_body
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.roles.optimizer_access import list_public_vectors
 

@@ -1,4 +1,4 @@
-"""Create, lock and read the directory of a run, and open its stores.
+"""Create and read the directory of a run, and open its stores.
 
 ::
 
@@ -19,17 +19,15 @@
 from __future__ import annotations
 
 import dataclasses
-import fcntl
 import functools
 import json
-import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, remove_unfinished, write_atomically
+from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
@@ -57,7 +55,6 @@ SCENARIO = "scenario.yaml"
 """Name of the file that describes the simulation. Only simulations have this file."""
 _MAX_TEXT_BYTES = 1 << 28
 """Maximum size of a file with settings, test results or a genesis. Larger files are not read."""
-_MAX_LOCK_BYTES = 32
 HALF_MADE = (".genesis.", f".{MARKER}.", f".{SITE_NODES}.", SITE_NODES, "genesis", "lock")
 """If the creation of a run's directory is interrupted, it contains only files whose names start like this."""
 
@@ -74,51 +71,6 @@ def validate_no_simulation(root: Path) -> None:
             f"The run in {root} is a simulation and cannot be continued, because its network, faults and lying "
             "validators are not part of the chain. Repeat it with flobc simulate, or choose another --dir."
         )
-
-
-def lock_directory(root: Path) -> IO[str]:
-    """Lock the directory for this process until the returned file is closed.
-
-    **Raises** UsageError if another process has locked it.
-    """
-    file = (root / "lock").open("a+")
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        file.seek(0)
-        holder = file.read().strip() or "unknown"
-        file.close()
-        raise _build_in_use_error(root, holder) from error
-    file.seek(0)
-    file.truncate()
-    file.write(str(os.getpid()))
-    file.flush()
-    return file
-
-
-def find_holder(root: Path) -> int | None:
-    """Return the id of the process that uses the directory, or None. This does not lock the directory."""
-    try:
-        with open_regular(root / "lock") as file:
-            process = int(file.read(_MAX_LOCK_BYTES) or 0)
-            os.kill(process, 0)
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return process
-    except (OSError, ValueError, OverflowError):
-        return None  # no lock file, or its process is gone
-    return None
-
-
-def validate_unused(root: Path) -> None:
-    """Check that no process uses the directory. **Raises** UsageError."""
-    holder = find_holder(root)
-    if holder is not None:
-        raise _build_in_use_error(root, str(holder))
-
-
-def _build_in_use_error(root: Path, holder: str) -> UsageError:
-    return UsageError(f"Another process ({holder}) is using {root}; wait for it, stop it, or choose another directory.")
 
 
 def validate_room(root: Path) -> None:
@@ -221,24 +173,6 @@ def read_release(root: Path) -> str | None:
         return None
     read_format(_FORMAT, data, str(root / MARKER))
     return find_release(data)
-
-
-def load_genesis_file(path: Path, release: str | None = None, *, reads_earlier: bool = False) -> Genesis:
-    """Return the genesis in a file; see ``decode_genesis``. **Raises** DataError.
-
-    Symbolic links are followed, because Kubernetes mounts files as links.
-    """
-    sentence = "There is no usable genesis in {} ({}); use the genesis with which the chain started."
-    try:
-        data = read_regular(path.resolve(), _MAX_TEXT_BYTES)
-    except (OSError, DataError) as error:
-        raise DataError(sentence.format(path, error)) from error
-    if data is None:
-        raise DataError(sentence.format(path, "there is no such file"))
-    try:
-        return decode_genesis(data, str(path), release, reads_earlier=reads_earlier)
-    except RemoteProtocolError as error:
-        raise DataError(sentence.format(path, error)) from error
 
 
 def settings_to_json(settings: ResolvedSettings) -> dict[str, Any]:

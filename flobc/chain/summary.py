@@ -15,7 +15,7 @@ from typing import Any
 
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Header, Reason, compute_header_digest
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.genesis import SCORE_ONE, Genesis, has_scores
 from flobc.protocol.messages import Treatment
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.protocol.trust_policies import compute_trust_shares
@@ -108,11 +108,6 @@ def read_header_metrics(genesis: Genesis, header: Header) -> dict[str, float]:
     """Return the validators' loss and metric of the parent's model by name, as far as the header states them."""
     stated = {"loss": header.loss, genesis.metric_name: header.metric}
     return {name: value / SCORE_ONE for name, value in stated.items() if value is not None}
-
-
-def has_scores(genesis: Genesis) -> bool:
-    """Return whether a chain's votes and decisions have real scores. Those of masked updates are placeholders."""
-    return not genesis.params.secure_aggregation
 
 
 def read_score(genesis: Genesis, decision: Decision) -> float | None:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from flobc.chain.block_checks import damage_breaks, require_body, require_model_digest, require_same, require_template
+from flobc.chain.block_checks import damage_breaks, require_model_digest, require_same, require_template
 from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
@@ -35,7 +35,7 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
-from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.light_client import LightClient, require_body
 
 if TYPE_CHECKING:
     from flobc.chain.model_replay import ModelReplay

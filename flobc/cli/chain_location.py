@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from flobc.chain.annotations import Annotations
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.locations import open_location, parse_ledgers
-from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.click_extensions import argument, bundle, option, stack
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.run_directories import find_newest_run
@@ -174,7 +174,7 @@ class ChainLocation:
             from flobc.studies.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
 
             return read_export_annotations(file.parent, reader.genesis)
-        from flobc.study_proof.chain_study import read_annotations  # noqa: PLC0415 - as above
+        from flobc.study_proof.stored_study import read_annotations  # noqa: PLC0415 - as above
 
         return read_annotations(reader, self.path)
 

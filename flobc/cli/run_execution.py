@@ -11,23 +11,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.adapters.filesystem.directory_locks import find_holder, validate_unused
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
+from flobc.chain.annotations import Annotations
 from flobc.chain.best_model import describe_best
-from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_spent import compute_spending, describe_spending
 from flobc.chain.readers import open_chain
-from flobc.chain.run_directory import (
-    find_holder,
-    is_run_directory,
-    load_genesis,
-    load_height,
-    load_settings,
-    validate_room,
-    validate_unused,
-)
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_room
 from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.output import (

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.device import DEVICE_PATTERN
 from flobc.protocol.parameter_fields import PPM, show_bound
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from flobc.text.did_you_mean import suggest
@@ -181,9 +182,6 @@ def choice(*names: str) -> ValueType:
         return names[names.index(given if given in names else _SYNONYMS.get(given.lower(), given))]
 
     return ValueType("|".join(names), f"one of {', '.join(names)}", parse, choices=names)
-
-
-DEVICE_PATTERN = r"^(auto|cpu|cuda(:(0|[1-9][0-9]?))?)$"
 
 
 def device() -> ValueType:

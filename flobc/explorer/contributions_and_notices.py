@@ -12,7 +12,7 @@ from flobc.analysis.contribution import Account, ContributionTotals, Statement
 from flobc.analysis.overfitting import Losses, describe_rise
 from flobc.analysis.problem_notices import Advice, Notice, decode_symptoms, find_notices
 from flobc.analysis.site_table import WINDOW, BlockMeasurements, SiteTable, SiteTotals
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.explorer.sqlite_index import Index, Row
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams

@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from flobc.chain.block_checks import require_body
 from flobc.chain.readers import ChainReader, SeenBlock
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.sqlite_index import Index, IndexedBlock
@@ -25,7 +24,7 @@ from flobc.protocol.blocks import (
     compute_unmasking_digest,
 )
 from flobc.protocol.consensus.state import CoreState
-from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.light_client import LightClient, require_body
 
 
 def find_defect(

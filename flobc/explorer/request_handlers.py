@@ -14,7 +14,8 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
 
 from flobc.analysis.absences import compute_attendance
-from flobc.analysis.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
+from flobc.analysis.contribution import find_obstacle
+from flobc.analysis.contribution_statement import MEANING, TITLES, choose_extremes, describe_range, list_cells
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.update_readers import describe_readers
 from flobc.errors import VerificationError

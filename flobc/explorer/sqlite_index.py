@@ -27,12 +27,12 @@ from flobc.analysis.contribution import estimate_block
 from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
 from flobc.analysis.site_table import read_block_measurements
 from flobc.chain import summary
-from flobc.chain.summary import explain_outcome, has_scores
+from flobc.chain.summary import explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, compute_header_digest
 from flobc.protocol.configuration import Configuration, get_first_configuration
 from flobc.protocol.consensus.state import CoreState
-from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.genesis import Genesis, get_chain_id, has_scores
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.trust_policies import compute_trust_shares
 from flobc.version import __version__

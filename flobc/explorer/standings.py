@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from flobc.analysis.absences import Absence
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.protocol.consensus.state import CoreState
 from flobc.text.formatting import show_count
 

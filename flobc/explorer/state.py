@@ -18,10 +18,9 @@ from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import Advice, Notice, list_advice
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
-from flobc.chain.summary import has_scores
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.contributions_and_notices import IndexedSites, find_losses, list_loss_advice, read_notices
 from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
@@ -32,7 +31,7 @@ from flobc.explorer.svg_charts import HEIGHT, TALL_HEIGHT, Point, Series, build_
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
-from flobc.protocol.genesis import SCORE_ONE, get_chain_id
+from flobc.protocol.genesis import SCORE_ONE, get_chain_id, has_scores
 from flobc.protocol.joint_scoring import count_doubted
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum

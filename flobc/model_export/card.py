@@ -9,10 +9,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flobc.analysis.absences import read_attendance
-from flobc.analysis.contribution import build_card_section
+from flobc.analysis.contribution_statement import build_card_section
 from flobc.analysis.problem_notices import list_site_warnings
 from flobc.analysis.site_table import describe_cells, list_cells, read_site_table
-from flobc.chain.offchain_metadata import Annotations, SiteNodes, StudySummary
+from flobc.chain.annotations import Annotations, SiteNodes, StudySummary
 from flobc.chain.privacy_spent import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_header_metrics
@@ -22,8 +22,8 @@ from flobc.errors import FlobcError
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.params import PICO
-from flobc.study_proof.chain_study import read_annotations
 from flobc.study_proof.participation import list_study_facts
+from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import build_table, escape_markdown
 
 NO_TEST_SET = "it had no test set"

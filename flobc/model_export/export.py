@@ -15,10 +15,10 @@ from safetensors.numpy import save
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import require_free, writing
 from flobc.chain.model_replay import ModelReplay, load_model
-from flobc.chain.offchain_metadata import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
@@ -45,7 +45,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
 from flobc.protocol.versions import describe_format
-from flobc.study_proof.chain_study import find_study
+from flobc.study_proof.stored_study import find_study
 
 logger = logging.getLogger(__name__)
 

@@ -18,11 +18,11 @@ from typing import Any
 
 from flobc.adapters.filesystem.stores import decode_model
 from flobc.analysis.site_table import SiteTable, SiteTotals, read_block_measurements
-from flobc.chain.block_checks import require_body, require_certified
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
-from flobc.chain.run_directory import load_genesis_file, require_usable
+from flobc.chain.run_directory import require_usable
 from flobc.chain.verification import require_chain_id
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
 from flobc.learning.data.task_uri import ENCODING, format_encoding
@@ -42,6 +42,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Seal
 from flobc.protocol.quorum import get_quorum
+from flobc.protocol.roles.light_client import require_body, require_certified
 from flobc.protocol.versions import find_release, read_format
 from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.study_proof.proof import StartedStudy, validate_configuration

@@ -40,8 +40,8 @@ from flobc.numerics.shares import RuleSpec, mix_by_norms
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.masking import Unmasking
-from flobc.protocol.merkle import compute_step_digest, payload_root
-from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
+from flobc.protocol.merkle import compute_step_digest
+from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader
 from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
@@ -291,22 +291,3 @@ def _load_moments(state: OptimizerState, sources: Sources) -> Moments:
 
 def _load_residual(state: OptimizerState | None, sources: Sources) -> Vector | None:
     return None if state is None or state.residual is None else sources.load(state.residual)
-
-
-def is_genuine(payload: Payload) -> bool:
-    """Return whether the trainer signed the header and the chunks match the header."""
-    return verify_header(payload.header) and is_complete(payload)
-
-
-def is_complete(payload: Payload) -> bool:
-    """Return whether all chunks are present and hash to the header's root (ROUND-4).
-
-    Validators do not vote on an incomplete payload. They do not penalise the trainer, because anyone could have sent
-    the incomplete payload.
-    """
-    header = payload.header
-    return (
-        len(payload.chunks) == header.num_chunks
-        and sum(map(len, payload.chunks)) == header.size_bytes
-        and payload_root(payload.chunks) == header.payload_root
-    )

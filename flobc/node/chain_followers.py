@@ -9,9 +9,7 @@ record to the state and notify listeners.
 
 from __future__ import annotations
 
-import logging
 import os
-import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
@@ -20,16 +18,12 @@ from typing import Protocol, TypeVar
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.seeds import Durations
-from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import RecordLog
 from flobc.ports.topics import Entry
-from flobc.protocol.blocks import Block, Header
-from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
+from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step, take_record
-from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Join, Presence, Record, get_record_type, read_record
-from flobc.protocol.roles.light_client import Certificate
 
 T = TypeVar("T")
 
@@ -331,89 +325,3 @@ class LiveFollower(LogFollower):
         if self._sent.get(subject) is sent:
             del self._sent[subject]
             self._lose()
-
-
-RETRY_S = 1.0
-
-logger = logging.getLogger(__name__)
-
-
-class LightFollower(Follower):
-    """Follows one ledger on its own thread. ``state`` changes only on the scheduler's loop.
-
-    It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
-    an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
-    certified by a quorum of the validators in force, and the core state must match the digest in the header.
-    ``on_block`` is called with the state after each block.
-
-    Trainers use this follower. They may not write to the log, so ``publish`` passes their requests to
-    ``on_publish``. Validators read them from the updates topic.
-    """
-
-    def __init__(self, genesis: Genesis, ledger: LedgerPeer, scheduler: Scheduler) -> None:
-        self.state = build_initial_state(genesis)
-        self.on_block: Callable[[ChainState], None] = lambda _: None
-        self.on_publish: Callable[[bytes], None] = lambda _: None
-        self._ledger = ledger
-        self._scheduler = scheduler
-        self._client = build_light_client(genesis, ledger)
-        self._begun: int | None = None
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="flobc-follower", daemon=True)
-
-    @property
-    def caught_up(self) -> bool:
-        """Whether this follower has applied the block that was the ledger's newest when it started.
-
-        Before, ``state`` may be outdated.
-        """
-        return self._begun is not None and self.state.height >= self._begun
-
-    def start(self) -> None:
-        """Start to follow the ledger."""
-        self._thread.start()
-
-    def stop(self, timeout_s: float) -> None:
-        """Stop following the ledger.
-
-        Close the ledger's client first; otherwise this waits for the ledger's next block.
-        """
-        self._stopping.set()
-        self._thread.join(timeout_s)
-
-    def publish(self, record: bytes) -> bool:
-        """Pass a request to ``on_publish``. Return False, because the state changes with a later block."""
-        self.on_publish(record)
-        return False
-
-    def _run(self) -> None:
-        while not self._stopping.is_set():
-            try:
-                newest = self._ledger.get_head()
-                if newest is not None and newest.height > self._client.head.height:
-                    self._take(newest, self._client.jump)
-                if self._begun is None:
-                    self._begun = self._client.head.height
-                for block in self._ledger.follow(self._client.head.height + 1):
-                    self._take(block, self._client.accept)
-                    if self._stopping.is_set():
-                        return
-            except FlobcError as error:
-                logger.warning("Cannot read blocks from a ledger, retrying: %s", error)
-                if not isinstance(error, TransientError):
-                    self._ledger.distrust()
-            self._stopping.wait(RETRY_S)
-
-    def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
-        """Verify a block and pass it to the loop. **Raises** VerificationError, TransientError."""
-        data = self._ledger.get_state(block.header.state)
-        if data is None:
-            raise TransientError(f"the ledger does not have the state of block {block.height} yet", RETRY_S)
-        core = decode_state(data, block.header.state)
-        accept(block.header, block.certificate)
-        state = self._client.build_state(block, core)
-        self._scheduler.post(lambda: self._move(state))
-
-    def _move(self, state: ChainState) -> None:
-        self.state = state
-        self.on_block(self.state)

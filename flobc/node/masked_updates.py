@@ -16,8 +16,15 @@ from flobc.numerics.thread_pool import for_each
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.encoding import tagged
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.identity import Identity
-from flobc.protocol.masking import Party, Seeds, Unmasking, deal, encode_peak, list_segment_ends, mask_peaks
+from flobc.protocol.masking import (
+    Party,
+    Seeds,
+    Unmasking,
+    deal,
+    encode_peak,
+    list_segment_ends,
+    mask_peaks,
+)
 from flobc.protocol.messages import MaskedFields
 
 
@@ -27,11 +34,6 @@ class MaskedUpdate(NamedTuple):
     chunks: tuple[bytes, ...]
     fields: MaskedFields
     clipped: int
-
-
-def derive_masking_key(identity: Identity, entropy: bytes) -> Identity:
-    """Return the masking key of a node whose process drew ``entropy`` when it started (MASK-2)."""
-    return Identity.from_seed(identity.derive_secret(tagged("MaskingKey", entropy)))
 
 
 def build_masked_coding(genesis: Genesis) -> MaskedCoding:

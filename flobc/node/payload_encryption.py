@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
 
 from flobc.errors import NotFoundError, PayloadFault
 from flobc.numerics.thread_pool import for_each
-from flobc.ports.stores import LazyChunks, Payload, PayloadStore, ReadingKeyStore, SecretStore
+from flobc.ports.stores import LazyChunks, Payload, ReadingStores
 from flobc.protocol.encoding import tagged
 from flobc.protocol.encryption import compute_tag, encode_keys, encrypt_chunk, is_right_secret, open_box, unwrap_secret
 from flobc.protocol.genesis import Genesis
@@ -41,35 +40,6 @@ def get_context(payload: Payload) -> bytes:
     """Return the context with which a payload's trainer must have encrypted it."""
     header = payload.header
     return build_context(header.chain, header.trainer, header.base_height, header.k)
-
-
-@dataclass(frozen=True)
-class ReadingStores:
-    """What a validator stores to read updates: its reading keys, and the secrets of the updates that it has read.
-
-    ``secrets`` is None if the validator keeps no secrets (PRIV-8). ``payloads`` is only needed to forget updates.
-    """
-
-    keys: ReadingKeyStore
-    secrets: SecretStore | None = None
-    payloads: PayloadStore | None = None
-
-    def drop_keys(self, below: int) -> None:
-        """Delete the reading keys with lower numbers, after all secrets were stored durably. **Raises** OSError."""
-        if self.secrets is not None:
-            self.secrets.flush()
-        self.keys.drop(below)
-
-    def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
-        """Delete the secrets and payloads for whose trainer and base ``is_forgotten`` returns True.
-
-        **Raises** OSError.
-        """
-        if self.secrets is not None:
-            self.secrets.forget(is_forgotten)
-        if self.payloads is not None:
-            headers = self.payloads.list_headers()
-            self.payloads.drop([item.update_id for item in headers if is_forgotten(item.trainer, item.base_height)])
 
 
 class PayloadReader:

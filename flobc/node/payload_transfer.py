@@ -21,7 +21,13 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import Payload, PayloadStore
 from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import build_identity_key
-from flobc.protocol.merkle import chunk_digest, leaf_hash, proofs_from_hashes, verify_inclusion
+from flobc.protocol.merkle import (
+    chunk_digest,
+    leaf_hash,
+    payload_root,
+    proofs_from_hashes,
+    verify_inclusion,
+)
 from flobc.protocol.messages import (
     Presence,
     Request,
@@ -30,6 +36,7 @@ from flobc.protocol.messages import (
     compute_update_id,
     decode_record,
     encode_record,
+    verify_header,
 )
 
 MAX_OPEN_UPDATES = 8
@@ -255,3 +262,22 @@ class Receiver:
             logger.error("Cannot store an update's payload, retrying: %s", error)
             return False
         return True
+
+
+def is_genuine(payload: Payload) -> bool:
+    """Return whether the trainer signed the header and the chunks match the header."""
+    return verify_header(payload.header) and is_complete(payload)
+
+
+def is_complete(payload: Payload) -> bool:
+    """Return whether all chunks are present and hash to the header's root (ROUND-4).
+
+    Validators do not vote on an incomplete payload. They do not penalise the trainer, because anyone could have sent
+    the incomplete payload.
+    """
+    header = payload.header
+    return (
+        len(payload.chunks) == header.num_chunks
+        and sum(map(len, payload.chunks)) == header.size_bytes
+        and payload_root(payload.chunks) == header.payload_root
+    )

@@ -5,16 +5,18 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from flobc.errors import DataError, FlobcError
-from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import ModelStore, Payload, PayloadStore
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
 
 RETRY_S = 0.5
 
 V = TypeVar("V")
-Fetch = Callable[[bytes], Vector | None]
+Fetch = Callable[[bytes], "Vector | None"]
 
 logger = logging.getLogger(__name__)
 

@@ -49,11 +49,11 @@ class Retention:
 
     If ``payloads`` is set, the payloads of updates that no validator needs any more are deleted from this store. If it
     is None, all payloads are kept, so that models can be recomputed later. The steps of the newest ``kept_steps``
-    blocks stay, for ledgers that are behind. So does the model of ``best_height``.
+    blocks stay, for ledgers that are behind; None keeps all. The model of ``best_height`` stays too.
     """
 
     def __init__(
-        self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes, kept_steps: int = 0
+        self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes, kept_steps: int | None = 0
     ) -> None:
         self.best_height = 0
         self._held = held
@@ -68,6 +68,10 @@ class Retention:
     def models(self) -> frozenset[bytes]:
         """The digests of the certified models that stay. Unlike the methods, this may be used on any thread."""
         return frozenset(self._models.copy().values())
+
+    def limit_steps(self, kept_steps: int) -> None:
+        """From now on, keep only the steps of the newest ``kept_steps`` blocks."""
+        self._steps = deque(self._steps, maxlen=kept_steps)
 
     def on_block(self, header: Header) -> None:
         """Register the model, the step and the optimiser's state of a new certified block."""

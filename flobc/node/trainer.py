@@ -34,7 +34,7 @@ from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training, load_nothing
-from flobc.node.masked_updates import MaskedUpdate, derive_masking_key, mask_update
+from flobc.node.masked_updates import MaskedUpdate, mask_update
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
 from flobc.numerics.codecs.chunking import EncodedUpdate
@@ -47,7 +47,7 @@ from flobc.protocol.consensus.presence import may_return
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
-from flobc.protocol.masking import Party
+from flobc.protocol.masking import Party, derive_masking_key
 from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules

@@ -25,15 +25,14 @@ from typing import TypeVar
 
 from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
 from flobc.node.chain_followers import Environment, LogFollower
-from flobc.node.masked_updates import derive_masking_key
-from flobc.node.payload_encryption import ReadingStores
-from flobc.node.validator_jobs import Scorer
-from flobc.ports.stores import SealStore
+from flobc.ports.scorer import Scorer
+from flobc.ports.stores import ReadingStores, SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.cohorts import is_new_key
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity, short_id
+from flobc.protocol.masking import derive_masking_key
 from flobc.protocol.messages import (
     Announcement,
     Endorsement,

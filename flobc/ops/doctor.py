@@ -40,9 +40,10 @@ from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
 from flobc.analysis.problem_notices import Notice, list_sentences, read_notices
 from flobc.analysis.site_table import WINDOW
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, find_annotations
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
@@ -64,9 +65,11 @@ from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.runtime import connection_monitor
 from flobc.runtime.connection_monitor import describe_expiry, describe_throttling, is_expiring, read_expiries
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
-from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
+from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, read_health_issues
+from flobc.runtime.participation_monitor import compute_quiet_span
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
-from flobc.study_proof.chain_study import build_annotations, read_annotations, read_study
+from flobc.study_proof.chain_study import build_annotations, read_study
+from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import show_count
 from flobc.version import __version__
 

@@ -15,7 +15,7 @@ from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workloa
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.doctor import CheckResult, Level, describe_backdoor, describe_health_issue
 from flobc.runtime import connection_monitor
-from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME
+from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, FILE_NAME
 from flobc.text.formatting import show_count
 
 _SERVERS_S = 180.0

@@ -314,3 +314,32 @@ class Usage:
     def is_full(self) -> bool:
         """Whether so little is free that writes may fail at any time: 5 % of the limit, or 1 GiB if that is less."""
         return self.limit_bytes > 0 and self.free_bytes <= min(self.limit_bytes // 20, 1 << 30)
+
+
+@dataclass(frozen=True)
+class ReadingStores:
+    """What a validator stores to read updates: its reading keys, and the secrets of the updates that it has read.
+
+    ``secrets`` is None if the validator keeps no secrets (PRIV-8). ``payloads`` is only needed to forget updates.
+    """
+
+    keys: ReadingKeyStore
+    secrets: SecretStore | None = None
+    payloads: PayloadStore | None = None
+
+    def drop_keys(self, below: int) -> None:
+        """Delete the reading keys with lower numbers, after all secrets were stored durably. **Raises** OSError."""
+        if self.secrets is not None:
+            self.secrets.flush()
+        self.keys.drop(below)
+
+    def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
+        """Delete the secrets and payloads for whose trainer and base ``is_forgotten`` returns True.
+
+        **Raises** OSError.
+        """
+        if self.secrets is not None:
+            self.secrets.forget(is_forgotten)
+        if self.payloads is not None:
+            headers = self.payloads.list_headers()
+            self.payloads.drop([item.update_id for item in headers if is_forgotten(item.trainer, item.base_height)])

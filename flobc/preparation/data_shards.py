@@ -12,6 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.config.run_parameters import ResolvedSettings, describe_site_scores
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.config.value_types import NO_TRAINERS
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import (
@@ -152,21 +153,6 @@ def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
     groups = shards.groups if isinstance(shards, LazyShards) else []
     shown = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
     return shown + ["..."] * (len(groups) > _SHOWN_GROUPS)
-
-
-@dataclass(frozen=True)
-class ShardAssignment:
-    """Says which shard belongs to a node that runs in its own process.
-
-    Every node divides the data set into the same ``shards`` parts, and keeps only part ``index``, counted from 0.
-    """
-
-    index: int
-    shards: int
-    partition: str
-    seed: int
-    data_directory: Path | None
-    validator_partition: str = "iid"
 
 
 def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:

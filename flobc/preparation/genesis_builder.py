@@ -28,7 +28,7 @@ from flobc.learning.task_api.train_settings import (
     encode_train_settings,
 )
 from flobc.learning.tasks.registry import get_task
-from flobc.learning.tasks.task_code import compute_code_digest, find_task_code
+from flobc.learning.user_code.task_code import compute_code_digest, find_task_code
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES

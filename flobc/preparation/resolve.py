@@ -50,8 +50,8 @@ from flobc.learning.task_api.train_settings import (
 )
 from flobc.learning.task_api.unread_settings import list_model_settings
 from flobc.learning.tasks import get_task
-from flobc.learning.tasks.task_code import validate_same_code, warn_of_other_versions
 from flobc.learning.user_code.plugins import load_own_rules, pin_rule
+from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
 from flobc.preparation import privacy_defaults
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.preparation.data_shards import LazyShards, Shards
 from flobc.preparation.genesis_builder import PreparedChain

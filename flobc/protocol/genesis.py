@@ -386,3 +386,8 @@ def _validate_key(role: str, key: bytes, where: str) -> None:
             f"The {where} names an invalid key under '{role}': expected {error.expected}, found {error.actual}. "
             "Replace it with a key made by this program."
         ) from error
+
+
+def has_scores(genesis: Genesis) -> bool:
+    """Return whether a chain's votes and decisions have real scores. Those of masked updates are placeholders."""
+    return not genesis.params.secure_aggregation

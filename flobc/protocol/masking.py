@@ -254,3 +254,8 @@ def build_first_cohort(model: ModelSpec) -> Cohort:
     trained = model.count("train")
     exponents = (FIRST_EXPONENT if end <= trained else FIRST_STATISTICS_EXPONENT for end in list_segment_ends(model))
     return Cohort({}, {}, tuple(exponents))
+
+
+def derive_masking_key(identity: Identity, entropy: bytes) -> Identity:
+    """Return the masking key of a node whose process drew ``entropy`` when it started (MASK-2)."""
+    return Identity.from_seed(identity.derive_secret(tagged("MaskingKey", entropy)))

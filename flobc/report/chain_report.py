@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_json
-from flobc.analysis import contribution
+from flobc.analysis import contribution, contribution_statement
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
 from flobc.analysis.sample_masks import SampleMasks, load_masks
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests, load_site_tests
+from flobc.chain.annotations import Annotations
 from flobc.chain.machine_info import describe_machine
-from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_spent import compute_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
@@ -41,7 +41,7 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.report.html import build_html
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
-from flobc.study_proof.chain_study import read_annotations
+from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import build_table, escape_markdown
 
 SIMULATED = "results.json"
@@ -243,7 +243,9 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "outcomes": summary.outcomes,
         "notices": summary.notices,
         **({"study_facts": dict(summary.study_facts)} if summary.study_facts else {}),
-        "statement": None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement),
+        "statement": None
+        if isinstance(summary.statement, str)
+        else contribution_statement.describe_statement(summary.statement),
     }
 
 
@@ -336,7 +338,11 @@ def _build_sites(table: SiteTable | None, tests: SiteTests | None) -> list[str]:
 
 def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
     """Return the contributions to show, each with the name of its trainer."""
-    shown = [] if isinstance(summary.statement, str) else contribution.choose_extremes(summary.statement.contributions)
+    shown = (
+        []
+        if isinstance(summary.statement, str)
+        else contribution_statement.choose_extremes(summary.statement.contributions)
+    )
     return [(summary.get_name(item.trainer), item) for item in shown]
 
 
@@ -357,10 +363,10 @@ def _describe_contributions(summary: ChainSummary) -> list[str]:
     if isinstance(summary.statement, str):
         return [summary.statement]
     shown = _name_contributions(summary)
-    lines = [contribution.describe_range(summary.statement)]
+    lines = [contribution_statement.describe_range(summary.statement)]
     if shown:
-        rows = [contribution.list_cells(item, name) for name, item in shown]
-        lines += ["", contribution.MEANING, "", *build_table(contribution.TITLES, rows)]
+        rows = [contribution_statement.list_cells(item, name) for name, item in shown]
+        lines += ["", contribution_statement.MEANING, "", *build_table(contribution_statement.TITLES, rows)]
         lines += ["", "![Contribution by trainer](contribution.png)"]
     hidden = len(summary.statement.contributions) - len(shown)
     return [*lines, "", f"{hidden} more trainers are in `report.json`."] if hidden else lines

@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from flobc.analysis.absences import CAUSES, compute_attendance
 from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_spent import compute_spending
-from flobc.chain.summary import has_scores
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators
@@ -21,7 +20,7 @@ from flobc.protocol.chain_metric import read_metric
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import Step
-from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.genesis import SCORE_ONE, Genesis, has_scores
 from flobc.protocol.messages import (
     Assessment,
     BaseReport,

@@ -24,7 +24,7 @@ from typing import IO, TYPE_CHECKING, Any
 from pydantic import TypeAdapter, ValidationError
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
-from flobc.chain.run_directory import lock_directory
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.errors import DataError, FlobcError
 from flobc.ports.stores import Usage
 from flobc.ports.telemetry import Meter

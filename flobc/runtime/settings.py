@@ -15,9 +15,9 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.connections import Addresses
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.settings import RedisSettings
-from flobc.config.value_types import DEVICE_PATTERN
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
-from flobc.preparation.data_shards import ShardAssignment
+from flobc.learning.frameworks.pytorch.device import DEVICE_PATTERN
 from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
 from flobc.text.did_you_mean import suggest
 

@@ -13,8 +13,8 @@ from functools import cached_property
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
-from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from pathlib import Path
 
-from flobc.chain.block_checks import require_certified
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, SiteNodes, StudySummary, find_annotations
-from flobc.chain.readers import ChainReader
-from flobc.errors import DataError, UsageError, VerificationError, VersionError
+from flobc.chain.annotations import Annotations, SiteNodes, StudySummary
+from flobc.errors import DataError, UsageError, VersionError
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import short_id
 from flobc.study_proof.documents import decode_document, require
-from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof, validate_configuration
+from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
 
 
 def read_study(proof: bytes, genesis: Genesis, source: str, federation_id: bytes | None = None) -> StartedStudy:
@@ -35,12 +32,6 @@ def read_study(proof: bytes, genesis: Genesis, source: str, federation_id: bytes
     return study
 
 
-def find_study(reader: ChainReader, federation_id: bytes | None = None) -> StartedStudy | None:
-    """Return the study whose proof is stored with a chain, or None. **Raises** like ``read_study``."""
-    proof = reader.study_proof
-    return None if proof is None else read_study(proof, reader.genesis, reader.name, federation_id)
-
-
 def validate_trainers(study: StartedStudy, trainers: Iterable[bytes]) -> None:
     """Check that Consents name these trainers (STUDY-11). **Raises** DataError."""
     if others := set(trainers).difference(study.genesis.trainers):
@@ -51,25 +42,6 @@ def validate_height(study: StartedStudy, height: int) -> None:
     """Check that a block is within the study's rounds (STUDY-11). **Raises** DataError."""
     rounds = study.proposed.proposal.rounds
     require(height <= rounds, f"the sites consented only to the rounds up to {rounds}")
-
-
-def require_consented(study: StartedStudy, reader: ChainReader) -> None:
-    """Check that a study's chain did no more than the sites consented to (STUDY-11). **Raises** VerificationError."""
-    start = reader.begin()
-    height = start.height
-    try:
-        # If blocks were deleted, the state after them still has their plans, and all trainers that ever were members.
-        validate_trainers(study, (*start.core.trainers, *start.core.removed))
-        for configuration in filter(None, (item.header.next_configuration for item in start.reconfigurations)):
-            validate_configuration(study, configuration)
-        for height in range(reader.first, reader.height + 1):
-            block = require_certified(reader.light_client, reader.require_block(height), height)
-            validate_height(study, height)
-            validate_trainers(study, (item.trainer for item in block.body.decisions))
-            if block.header.next_configuration is not None:
-                validate_configuration(study, block.header.next_configuration)
-    except DataError as error:
-        raise VerificationError(height, "STUDY-11", f"{str(error).removesuffix('.')}.") from error
 
 
 def build_annotations(study: StartedStudy) -> Annotations:
@@ -92,10 +64,3 @@ def build_annotations(study: StartedStudy) -> Annotations:
         held_out=tuple(name for name in proposal.held_out if name in study.consents),
     )
     return Annotations(study.names, rounds=proposal.rounds, study=summary, sites=summary.members)
-
-
-def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotations:
-    """Return what the chain's study says about it, or else its directory ``path``. **Raises** like ``read_study``."""
-    if (study := find_study(reader)) is not None:
-        return build_annotations(study)
-    return NO_ANNOTATIONS if path is None else find_annotations(path)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.overfitting import describe_rise, read_losses
 from flobc.analysis.site_remarks import list_site_remarks, read_bodies
-from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.annotations import Annotations
 from flobc.chain.readers import ChainReader
 
 

@@ -11,8 +11,9 @@ import grpc
 import pytest
 from kafka.admin import KafkaAdminClient
 
-from flobc.adapters.grpc import LedgerServer, is_serving
+from flobc.adapters.grpc import is_serving
 from flobc.adapters.grpc.generated import ledger_pb2
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.grpc.stubs import LedgerStub
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics

@@ -14,7 +14,7 @@ import pytest
 
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.filesystem.stores import get_block_path
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.export import export_chain

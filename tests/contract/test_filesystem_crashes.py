@@ -17,10 +17,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.filesystem.record_log import FileLog, frame_record
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals
 from flobc.chain.readers import open_chain
-from flobc.chain.run_directory import lock_directory, open_file_stores
+from flobc.chain.run_directory import open_file_stores
 from flobc.errors import UsageError
 from tests.contract.conftest import GENESIS_HEAD
 from tests.contract.test_block_store import build_chain
@@ -128,7 +129,7 @@ def test_one_writer_at_a_time(tmp_path: Path) -> None:
         with pytest.raises(UsageError, match=f"process \\({os.getpid()}\\)"):
             lock_directory(tmp_path)
         code = (
-            "import sys; from pathlib import Path; from flobc.chain.run_directory import lock_directory\n"
+            "import sys; from pathlib import Path; from flobc.adapters.filesystem.directory_locks import lock_directory\n"
             "lock_directory(Path(sys.argv[1]))"
         )
         done = subprocess.run([sys.executable, "-c", code, str(tmp_path)], capture_output=True, text=True, check=False)

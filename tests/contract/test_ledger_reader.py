@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.chain.readers.remote_ledgers import BLOCKS_AHEAD, LedgerReader
 from flobc.protocol.blocks import Block
 from tests.support.served_chain import ServedChain

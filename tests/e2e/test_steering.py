@@ -19,7 +19,8 @@ from flobc.chain.summary import read_header_metrics
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.learning.task_api.train_settings import decode_train_settings, encode_train_settings
-from flobc.learning.tasks.task_code import compute_code_digest, get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.user_code.task_code import compute_code_digest
 from flobc.protocol.configuration import Plan
 
 SMALL = {"trainers": 2, "validators": 1, "workers": 1, "task_noise": "seeded"}

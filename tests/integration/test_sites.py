@@ -14,7 +14,7 @@ import yaml
 from safetensors.numpy import load_file
 
 from flobc.adapters.kafka import KafkaTopic
-from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.studies.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.certificates import build_authority

@@ -19,7 +19,7 @@ from flobc.errors import UsageError
 from flobc.ops.k8s_jobs import reconfiguration as jobs
 from flobc.ops.k8s_jobs.api_client import NamespaceClient
 from flobc.protocol.blocks import Block
-from flobc.runtime.participation_monitor import read_health_issues
+from flobc.runtime.health_issues import read_health_issues
 from tests.support.browser import open_browser, open_page
 from tests.support.chart_scripts import serve_api, store
 from tests.support.system import OPTIONS, VALIDATORS, WholeSystem, whole_system

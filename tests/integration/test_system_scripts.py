@@ -16,7 +16,7 @@ from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.model_export.export import read_model
 from flobc.numerics.codecs.chunking import decode_update
-from flobc.runtime.participation_monitor import read_health_issues
+from flobc.runtime.health_issues import read_health_issues
 from tests.support.system import whole_system
 from tests.support.warm_python import warm_python
 

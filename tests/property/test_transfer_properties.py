@@ -8,8 +8,7 @@ from collections.abc import Callable
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.node.aggregation import is_genuine
-from flobc.node.payload_transfer import MAX_FINISHED_UPDATES, MAX_OPEN_UPDATES, Assembler, build_records
+from flobc.node.payload_transfer import MAX_FINISHED_UPDATES, MAX_OPEN_UPDATES, Assembler, build_records, is_genuine
 from flobc.ports.stores import Payload
 from flobc.protocol.merkle import chunk_digest, leaf_hash, proofs_from_hashes
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, decode_record, sign

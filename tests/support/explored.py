@@ -14,7 +14,8 @@ import httpx
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.adapters.grpc import LedgerServer, Timeouts
+from flobc.adapters.grpc import Timeouts
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.errors import DataError

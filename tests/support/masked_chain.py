@@ -15,7 +15,6 @@ from flobc.learning.task_api.train_settings import TrainSettings, encode_train_s
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, make_update
-from flobc.node.masked_updates import derive_masking_key
 from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
 from flobc.node.validator import ValidatorNode
@@ -23,6 +22,7 @@ from flobc.ports.stores import Payload
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
+from flobc.protocol.masking import derive_masking_key
 from flobc.protocol.messages import (
     Endorsement,
     Fault,

@@ -20,7 +20,7 @@ from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.learning.tasks import get_task
 from flobc.studies.site.steward_pages import StewardPages
-from flobc.study_proof.chain_study import read_annotations
+from flobc.study_proof.stored_study import read_annotations
 from tests.support.browser import PHONE, open_browser, open_page
 from tests.support.memory_sites import memory_sites
 from tests.support.study_chain import export_study

@@ -21,15 +21,17 @@ from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.tasks import get_task
 from flobc.node.batched_training import BatchedTraining
-from flobc.node.chain_followers import LightFollower
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.light_follower import LightFollower
 from flobc.node.model_download import ModelUpdater
-from flobc.node.payload_encryption import PayloadReader, ReadingStores
+from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.node.validator_jobs import LocalScorer
+from flobc.ports.stores import ReadingStores
 from flobc.ports.telemetry import NO_TRACES, Meter, Tracer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
@@ -234,6 +236,7 @@ class ServiceSimulation:
                 reading=reading,
             )
             service = ValidatorService(parts, loop)
+            service.limit_steps(build_step_coding(self.genesis).steps_per_model)
             service.start(lambda: made.append(service))
             return service.stop
 

@@ -1,13 +1,15 @@
-"""The pages that guide a reader through the code name files that exist."""
+"""The pages that guide a reader through the code name files that exist, and a validator loads little of the code."""
 
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["ARCHITECTURE.md", "CONTRIBUTING.md", "services/README.md", "docs/concepts/how-it-works.md", "spec/JOINT.md"]
+MAX_VALIDATOR_LINES = 27_680
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -19,3 +21,17 @@ def test_every_named_file_and_folder_exists(page: str) -> None:
     named = re.findall(r"`([\w./-]+(?:/|\.py|\.md|\.tpl|\.yaml|\.json))`", (ROOT / page).read_text())
     assert named
     assert [name for name in named if not any(f"/{name}" in file for file in files)] == []
+
+
+def test_a_validator_leaves_tasks_data_and_aggregation_to_its_workers() -> None:
+    """If this fails, ``python -X importtime -c "import flobc_validator.__main__"`` shows what imports a module."""
+    code = """
+import sys, flobc_validator.__main__
+for name, module in sys.modules.items():
+    if name.startswith("flobc"):
+        print(name, module.__file__)
+"""
+    output = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
+    files = dict(line.split(maxsplit=1) for line in output.splitlines())
+    assert not files.keys() & {"flobc.learning.task_api.task", "flobc.numerics.codecs", "flobc.preparation"}
+    assert sum(Path(file).read_bytes().count(b"\n") for file in files.values()) <= MAX_VALIDATOR_LINES

@@ -2,6 +2,6 @@
 
 from flobc.adapters.grpc.clients import BlobClient, LedgerClient
 from flobc.adapters.grpc.connections import Timeouts, TlsSettings, is_serving
-from flobc.adapters.grpc.servers import BlobServer, LedgerServer
+from flobc.adapters.grpc.servers import BlobServer
 
-__all__ = ["BlobClient", "BlobServer", "LedgerClient", "LedgerServer", "Timeouts", "TlsSettings", "is_serving"]
+__all__ = ["BlobClient", "BlobServer", "LedgerClient", "Timeouts", "TlsSettings", "is_serving"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
@@ -25,7 +25,6 @@ from flobc.adapters.grpc.resumable_downloads import (
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.learning.task_api.task import Vector
 from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
@@ -38,6 +37,9 @@ from flobc.protocol.joint_scoring import MAX_PASSES
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.versions import has_other_version
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249

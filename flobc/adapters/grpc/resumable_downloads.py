@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import grpc
 import numpy as np
@@ -13,12 +13,14 @@ from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.adapters.grpc.streaming import MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import MAX_MODEL_BYTES, Payload
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import MAX_CHUNKS
 from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_header
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
 
 T = TypeVar("T")
 
@@ -95,7 +97,7 @@ class PieceDownload(ABC, Generic[T]):
         self._next += 1
 
 
-class ModelDownload(PieceDownload[Vector]):
+class ModelDownload(PieceDownload["Vector"]):
     """A partly downloaded model. **Shapes**: (D,)."""
 
     def _measure(self, contents: pieces_pb2.ModelContents) -> int:

@@ -7,6 +7,7 @@ import contextlib
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from typing import TYPE_CHECKING
 
 import grpc
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
@@ -14,14 +15,16 @@ from grpc_reflection.v1alpha import reflection
 
 from flobc.adapters.grpc.connections import TlsFiles, TlsSettings
 from flobc.adapters.grpc.interceptors import TelemetryInterceptor
-from flobc.adapters.grpc.servicers import BlobServicer, GetBest, GetCheckpoint, LedgerServicer
-from flobc.adapters.grpc.streaming import SERVER_OPTIONS, CertifiedBlocks
-from flobc.adapters.grpc.stubs import BLOBS, LEDGER, add_service
+from flobc.adapters.grpc.servicers import BlobServicer, GetCheckpoint
+from flobc.adapters.grpc.streaming import SERVER_OPTIONS
+from flobc.adapters.grpc.stubs import BLOBS, add_service
 from flobc.errors import UsageError
-from flobc.learning.task_api.task import Vector
-from flobc.ports.stores import BlockStore, PayloadStore, Readable, StateStore
+from flobc.ports.stores import PayloadStore, Readable
 from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
 from flobc.protocol.genesis import Genesis
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
 
 MAX_CALLS = 4_096
 """Limit for simultaneous calls, including streams to followers. Further calls fail with RESOURCE_EXHAUSTED."""
@@ -154,60 +157,6 @@ class ServiceServer:
         self._stopped.set()
 
 
-def _have_none() -> None:
-    """Stands for a node without checkpoints."""
-
-
-class LedgerServer(ServiceServer):
-    """Serves a chain's blocks, states, models and steps.
-
-    ``get_checkpoint`` returns where its readers start. ``study`` is the content of the chain's ``study.json``.
-    """
-
-    def __init__(
-        self,
-        genesis: Genesis,
-        blocks: BlockStore,
-        states: StateStore,
-        models: Readable[Vector],
-        tls: TlsSettings | None = None,
-        meter: Meter = SILENCE,
-        tracer: Tracer = NO_TRACES,
-        get_checkpoint: GetCheckpoint = _have_none,
-        *,
-        steps: Readable[bytes] | None = None,
-        get_best: GetBest = _have_none,
-        study: bytes | None = None,
-    ) -> None:
-        super().__init__(LEDGER.full_name, tls, meter, tracer)
-        self._get_checkpoint = get_checkpoint
-        self._get_best = get_best
-        self._study = study
-        self._parts = (genesis, blocks, states, models, steps)
-        self._certified = CertifiedBlocks(blocks)
-
-    def notify(self, height: int) -> None:
-        """Tell followers that the store has the block at ``height``. Any thread may call this; it never blocks.
-
-        Without this call, followers get the block up to a second later.
-        """
-        if self._loop is not None:
-            self._loop.call_soon_threadsafe(self._certified.notify, height)
-
-    def _add_to(self, server: grpc.aio.Server) -> None:
-        self._certified = CertifiedBlocks(self._parts[1])
-        servicer = LedgerServicer(
-            *self._parts, self._certified, self._get_checkpoint, get_best=self._get_best, study=self._study
-        )
-        add_service(LEDGER, servicer, server)
-
-    def _before_stop(self) -> None:
-        self._certified.stop()
-
-    async def _run_beside(self) -> None:
-        await self._certified.watch()
-
-
 class BlobServer(ServiceServer):
     """Serves a validator's payloads, models and steps. ``get_checkpoint`` returns its newest checkpoint.
 
@@ -222,7 +171,7 @@ class BlobServer(ServiceServer):
         tls: TlsSettings | None = None,
         meter: Meter = SILENCE,
         tracer: Tracer = NO_TRACES,
-        get_checkpoint: GetCheckpoint = _have_none,
+        get_checkpoint: GetCheckpoint = lambda: None,
         *,
         steps: Readable[bytes] | None = None,
         may_read: Callable[[bytes, bytes], bool] = lambda _digest, _credential: True,

@@ -8,7 +8,7 @@ import functools
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 from weakref import WeakValueDictionary
 
 import grpc
@@ -16,10 +16,12 @@ import numpy as np
 
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
-from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import MAX_MODEL_BYTES, BlockStore, Readable
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.encoding import encode
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
 
 DIGEST_BYTES = 32
 PIECE_BYTES = 512 * 1024

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.readers.base import STUDY, ChainReader
 from flobc.chain.run_directory import (
     is_run_directory,
     load_genesis,
-    load_genesis_file,
     load_height,
     load_settings,
     load_tests,

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
-from flobc.adapters.kafka import StoredTopic
+from flobc.adapters.kafka.segment_reader import StoredTopic
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     find_model,

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flobc.analysis.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
+from flobc.analysis.contribution_statement import TITLES, describe_range, describe_statement, list_cells, read_statement
+from flobc.chain.annotations import Annotations
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.export import export_chain
-from flobc.chain.offchain_metadata import Annotations, find_last_height
+from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span, require_chain_id
@@ -58,8 +59,8 @@ from flobc.errors import NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
-from flobc.study_proof.chain_study import find_study, read_annotations
 from flobc.study_proof.participation import list_study_facts
+from flobc.study_proof.stored_study import find_study, read_annotations
 from flobc.text.formatting import show_text
 
 if TYPE_CHECKING:

@@ -6,7 +6,8 @@ import threading
 from functools import partial
 from pathlib import Path
 
-from flobc.chain.offchain_metadata import Annotations, find_annotations
+from flobc.chain.annotations import Annotations
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console

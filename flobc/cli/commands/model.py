@@ -39,7 +39,7 @@ from flobc.learning.task_api.capabilities import (
     has_capability,
 )
 from flobc.learning.task_api.task import DataSource, Splits, Task
-from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_task
 from flobc.model_export.card import NO_TEST_SET
 from flobc.model_export.export import export_folder, export_model, read_model
 from flobc.model_export.folder import BLOCKS, MANIFEST

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import list_sentences
-from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.annotations import Annotations
 from flobc.chain.run_directory import is_run_directory, load_height, validate_room
 from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, print_table, show_share

@@ -8,15 +8,17 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.adapters.filesystem.directory_locks import find_holder
 from flobc.analysis.absences import Attendance, read_attendance
 from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice, describe_site_table, list_sentences
 from flobc.analysis.site_table import SiteTable
+from flobc.chain.annotations import Annotations
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
-from flobc.chain.offchain_metadata import Annotations, find_last_height
+from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
-from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
-from flobc.chain.summary import has_scores, read_header_metrics
+from flobc.chain.run_directory import is_run_directory, load_settings
+from flobc.chain.summary import read_header_metrics
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.model_report import print_site_measurements
@@ -25,13 +27,13 @@ from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.consensus.state import CoreState, decode_state
-from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.genesis import Genesis, get_chain_id, has_scores
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
-from flobc.runtime.participation_monitor import read_health_issues
+from flobc.runtime.health_issues import read_health_issues
 from flobc.study_proof.documents import encode_document
 from flobc.study_proof.participation import list_study_facts
 

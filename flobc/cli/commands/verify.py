@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import describe_site_table
 from flobc.analysis.site_table import SiteTable, SiteTotals
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
-from flobc.chain.offchain_metadata import SiteNodes, load_sites
+from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
@@ -159,14 +160,14 @@ def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy |
                 0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
             )
         return None
-    from flobc.study_proof.chain_study import find_study  # noqa: PLC0415
+    from flobc.study_proof.stored_study import find_study  # noqa: PLC0415
 
     return find_study(reader, federation)
 
 
 def _require_consented(study: StartedStudy | None, reader: ChainReader) -> None:
     if study is not None:
-        from flobc.study_proof.chain_study import require_consented  # noqa: PLC0415
+        from flobc.study_proof.stored_study import require_consented  # noqa: PLC0415
 
         require_consented(study, reader)
 

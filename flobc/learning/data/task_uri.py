@@ -11,9 +11,10 @@ from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from flobc.errors import UsageError
+from flobc.learning.user_code.task_names import DATA
 from flobc.text.did_you_mean import suggest
 
-PREFIX = "data"
+PREFIX = DATA
 BALANCED = "balanced"
 """The value of ``class_weight`` that computes the weights from the training data."""
 IMAGE_MODELS = ("cnn", "mlp", "linear", "resnet18")

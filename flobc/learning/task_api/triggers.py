@@ -21,13 +21,12 @@ import numpy as np
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.learning.task_api.capabilities import Trigger, TriggerTask, has_capability
 from flobc.learning.task_api.task import DataSource, Examples, Task, Vector, map_arrays
+from flobc.learning.task_api.trigger_results import TriggerResult
 
 logger = logging.getLogger(__name__)
 
 PROBE_EXAMPLES = 512
 """A probe has at most this many examples. A share is then exact to about 2 points, and a large shard costs no more."""
-SUSPICIOUS_EFFECT = 0.2
-"""From this effect on, a backdoor is reported. Small marks move models without a backdoor by a few points."""
 
 
 @dataclass(frozen=True)
@@ -38,21 +37,6 @@ class Probe:
     target: int
     unmarked: Examples
     marked: Examples
-
-
-@dataclass(frozen=True)
-class TriggerResult:
-    """The shares of a probe's examples, from 0 to 1, that a model assigns to the target without and with a trigger."""
-
-    trigger: str
-    target: int
-    unmarked: float
-    marked: float
-
-    @property
-    def effect(self) -> float:
-        """The share of the examples that the trigger moves to its target."""
-        return self.marked - self.unmarked
 
 
 def build_probes(task: Task, source: DataSource, examples: Examples) -> list[Probe]:
@@ -120,14 +104,3 @@ def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> lis
             raise UsageError(f"The trigger {probe.name} cannot be tested, because the task reports no accuracy.")
         results.append(TriggerResult(probe.name, probe.target, unmarked, marked))
     return results
-
-
-def describe_backdoors(results: Sequence[TriggerResult]) -> dict[str, str]:
-    """Return a warning for each trigger with a suspicious effect, by the trigger's name."""
-    return {
-        item.trigger: f"The model may have a backdoor: with the trigger {item.trigger}, it assigns {item.marked:.0%} "
-        f"of other classes' examples to the class {item.target}, and {item.unmarked:.0%} without. Use a model from "
-        "before this began, and see `flobc docs backdoors`."
-        for item in results
-        if item.effect >= SUSPICIOUS_EFFECT
-    }

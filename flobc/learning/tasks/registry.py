@@ -4,24 +4,34 @@ from __future__ import annotations
 
 import inspect
 import re
-import shlex
 import sys
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras, require_extras
-from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.data.task_uri import PREFIX, parse_data_name, validate_paths
 from flobc.learning.task_api.capabilities import validate_capabilities
 from flobc.learning.task_api.task import Task, TrainSettings
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
-from flobc.learning.user_code.importing import find_code, import_module, import_object, read_source
+from flobc.learning.user_code.importing import (
+    find_code,
+    import_module,
+    import_object,
+    read_source,
+)
 from flobc.learning.user_code.plugins import read_arguments
+from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
+from flobc.learning.user_code.task_names import (
+    FLOWER,
+    IMAGE_TASKS,
+    SCRIPT,
+    shipped_names,
+    split_flower_name,
+    split_script_name,
+)
 from flobc.text.did_you_mean import suggest
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
-_FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 
 
 def _build_sites(name: str, options: str) -> Task:
@@ -45,29 +55,10 @@ def _build_synthetic(options: str) -> Task:
     return build_synthetic_task(SyntheticOptions(**read_arguments(options, SyntheticOptions, "synthetic task")), name)
 
 
-def split_flower_name(text: str) -> tuple[str, str]:
-    """Return the folder and the changes to the configuration in ``PATH key=value key=value``."""
-    match = _FLOWER_NAME.fullmatch(text)
-    return (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
-
-
 def _build_flower(text: str) -> Task:
     from flobc.learning.frameworks.flower.task import build_flower_task  # noqa: PLC0415 - loads torch
 
     return build_flower_task(*split_flower_name(text))
-
-
-def split_script_name(text: str) -> tuple[str, list[str]]:
-    """Return the file and the arguments in ``FILE ARGUMENT...``, as a shell splits them. **Raises** UsageError."""
-    try:
-        file, *arguments = shlex.split(text) or [""]
-    except ValueError as error:
-        raise UsageError(f"The script's command {text!r} cannot be read ({error}); check its quotes.") from error
-    if not file.endswith(".py"):
-        raise UsageError(
-            f"{SCRIPT}: must be followed by a Python file, not {file!r}; a launcher belongs into FLOBC_LAUNCHER."
-        )
-    return file, arguments
 
 
 def _build_script(text: str) -> Task:
@@ -85,19 +76,6 @@ def _build_own(options: str) -> Task:
     from flobc.learning.tasks.own_data import DataTask  # noqa: PLC0415 - as above
 
     return ChatTask(parsed) if parsed.has_chats else DataTask(parsed)
-
-
-_SHIPPED: dict[str, Callable[[str], Task]] = {
-    **{name: partial(_build_images, name) for name in ("digits", "mnist", "fashion-mnist")},
-    "synthetic": _build_synthetic,
-}
-_FLOWER = "flower"
-SCRIPT = "script"
-
-
-def shipped_names() -> tuple[str, ...]:
-    """Return the names of the tasks that come with FLoBC."""
-    return tuple(_SHIPPED)
 
 
 @explaining_missing_extras()
@@ -119,9 +97,11 @@ def get_task(text: str) -> Task:
         650
     """
     name, _, rest = text.partition(":")
-    if name in _SHIPPED:
-        return _SHIPPED[name](rest)
-    if name == _FLOWER:
+    if name in IMAGE_TASKS:
+        return _build_images(name, rest)
+    if name == "synthetic":
+        return _build_synthetic(rest)
+    if name == FLOWER:
         return _build_flower(rest)
     if name == SCRIPT:
         return _build_script(rest)
@@ -136,8 +116,8 @@ def get_task(text: str) -> Task:
         raise UsageError(f"{text!r} is not a task but a path; to train on your own data, use --data {text}.")
     raise UsageError(
         f"There is no task {text!r}{suggest(name, shipped_names())} "
-        f"Choose one of {', '.join(_SHIPPED)}, or give your own file, such as mine.py or package.module:object, or a "
-        "Flower app, such as flower:PATH."
+        f"Choose one of {', '.join(shipped_names())}, or give your own file, such as mine.py or package.module:object, "
+        "or a Flower app, such as flower:PATH."
     )
 
 
@@ -176,3 +156,17 @@ def _check_task(candidate: object, path: str) -> Task:
         raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see `flobc docs own-model`.")
     validate_capabilities(candidate)
     return candidate
+
+
+def get_agreed_task(name: str, digest: bytes, *, is_own: bool = False) -> Task:
+    """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
+
+    Only the task of a run on this machine (``is_own``) may name files outside its data (CHAIN-36).
+
+    **Raises** UsageError if the code differs, if the name has such a path, or like ``get_task``.
+    """
+    if not is_own:
+        validate_paths(name)
+    validate_same_code(name, digest)
+    warn_of_other_versions(name)
+    return get_task(name)

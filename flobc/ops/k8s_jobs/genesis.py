@@ -16,13 +16,15 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.invitations import create_invitation, load_invitation
-from flobc.chain.run_directory import load_genesis, load_genesis_file
+from flobc.chain.run_directory import load_genesis
 from flobc.config.directories import get_data_directory
 from flobc.errors import TransientError, UsageError
 from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
 from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.tasks.task_code import get_agreed_task, validate_same_code
+from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.user_code.task_code import validate_same_code
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
 from flobc.preparation.data_shards import find_source

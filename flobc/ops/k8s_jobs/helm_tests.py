@@ -11,8 +11,8 @@ from pathlib import Path
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, delete_topic, ensure_topic
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.stores import get_prefix
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.readers.remote_ledgers import LedgerReader
-from flobc.chain.run_directory import load_genesis_file
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, TransientError, VerificationError
 from flobc.ops.polling import wait_until

@@ -14,8 +14,8 @@ from importlib import metadata
 from pathlib import Path
 
 from flobc.errors import UsageError
-from flobc.learning.tasks.task_code import PROJECT, find_task_code
 from flobc.learning.user_code.importing import Code, read_requirements
+from flobc.learning.user_code.task_code import PROJECT, find_task_code
 from flobc.text.did_you_mean import suggest
 
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)

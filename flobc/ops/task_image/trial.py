@@ -20,17 +20,18 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import FlobcError, describe_origin
 from flobc.host.process_memory import get_max_memory
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
-from flobc.preparation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
+from flobc.preparation.data_shards import load_training_shards, load_validation_shard
 from flobc.preparation.genesis_builder import build_genesis
 from flobc.preparation.resolve import resolve
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
 
-_SERVICES = ("flobc_trainer.service", "flobc_validator.service")
+_SERVICES = ("flobc_trainer.service", "flobc_validator.service", "flobc_validator.scoring_worker")
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,16 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from flobc.errors import VerificationError
-from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.blocks import (
+    BLOCK_VERSION,
+    EMPTY_BODY,
+    Block,
+    CertifiedHeader,
+    Header,
+    Reconfigurations,
+    compute_header_digest,
+    find_body_defect,
+)
 from flobc.protocol.certificates import (
     add_if_reconfiguration,
     extend,
@@ -21,7 +30,11 @@ from flobc.protocol.certificates import (
     require_chain,
 )
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Configuration
-from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
+from flobc.protocol.consensus.state import (
+    ChainState,
+    CoreState,
+    build_initial_state,
+)
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal
 from flobc.protocol.versions import is_current
@@ -148,3 +161,35 @@ class LightClient:
             configuration=self.get_configuration(block.height + 1),
             reconfigurations=tuple(item for item in self.reconfigurations if item.header.height <= block.height),
         )
+
+
+def require_certified(client: LightClient, block: Block, height: int) -> Block:
+    """Return the block that a source gave for ``height``, if it is certified and has its own body.
+
+    **Raises** VerificationError.
+    """
+    if block.height != height:
+        raise VerificationError(height, "CHAIN-8", f"the block stored at this height is block {block.height}")
+    client.require_certified(block.header, block.certificate)
+    require_body(block)
+    return block
+
+
+def require_body(block: Block) -> None:
+    """Check that a block's body matches its header, and that its update headers are signed.
+
+    **Raises** VerificationError.
+    """
+    if block.version != BLOCK_VERSION:
+        raise VerificationError(block.height, "CHAIN-8", f"the block has version {block.version}, not {BLOCK_VERSION}")
+    defect = find_body_defect(block.header, block.body)
+    if defect is not None:
+        raise VerificationError(block.height, *defect)
+    for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
+        if (header.trainer, header.base_height, header.k) != (decision.trainer, decision.base_height, decision.k):
+            name = decision.update.hex()[:12]
+            raise VerificationError(
+                block.height,
+                "CHAIN-7",
+                f"the decision on update {name} names another trainer, base or k than the update's header",
+            )

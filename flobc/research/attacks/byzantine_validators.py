@@ -16,8 +16,8 @@ from flobc.config.attack_notation import AttackSpec, choose_attackers
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.node.chain_followers import Appender
 from flobc.node.seeds import derive_bits
-from flobc.node.validator_jobs import Scorer
 from flobc.ports.scheduler import Scheduler
+from flobc.ports.scorer import Scorer
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState, ClosedRound

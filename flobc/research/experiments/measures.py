@@ -14,7 +14,7 @@ from typing import Any
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import NoticeWatch
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores

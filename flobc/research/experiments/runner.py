@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from flobc.chain.run_directory import lock_directory
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.config.directories import get_data_directory
 from flobc.errors import DataError, UsageError
 from flobc.research.experiments.callbacks import TrialObserver

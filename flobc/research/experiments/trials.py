@@ -25,7 +25,7 @@ from flobc.config.yaml_loader import Node, SourceFile, build_data, build_node, m
 from flobc.errors import UsageError
 from flobc.learning.data.download import SOURCES
 from flobc.learning.data.mnist_files import find_image_set
-from flobc.learning.tasks.task_code import compute_code_digest
+from flobc.learning.user_code.task_code import compute_code_digest
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.research.attacks.registry import ATTACKS, compute_attack_digest
 from flobc.research.experiments.definition import Experiment, Part, Point

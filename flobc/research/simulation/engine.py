@@ -29,11 +29,11 @@ from flobc.learning.frameworks.thread_limits import limited_threads, prepare_wor
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.task_api.calls import measure
 from flobc.learning.task_api.task import Task
-from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
+from flobc.node.payload_transfer import is_genuine
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
 from flobc.node.trainer import TrainerContext, TrainerSpec

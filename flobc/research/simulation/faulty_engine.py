@@ -17,7 +17,7 @@ from flobc.errors import FlobcError
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.validator import ValidatorNode
-from flobc.node.validator_jobs import Scorer
+from flobc.ports.scorer import Scorer
 from flobc.protocol.configuration import Configuration, Plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity

@@ -13,11 +13,11 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.analysis.absences import compute_attendance
-from flobc.analysis.contribution import describe_contribution, describe_range, read_statement
+from flobc.analysis.contribution_statement import describe_contribution, describe_range, read_statement
 from flobc.analysis.overfitting import list_overfitting_advice
 from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice
 from flobc.analysis.site_table import SiteTable
-from flobc.chain.offchain_metadata import Annotations, SiteNodes
+from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import TestReport
@@ -37,7 +37,8 @@ from flobc.learning.task_api.capabilities import AdvisingTask, ExportableTask, h
 from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
 from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Examples, Splits, Vector
-from flobc.learning.task_api.triggers import Probe, TriggerResult, describe_backdoors, measure_triggers
+from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
+from flobc.learning.task_api.triggers import Probe, measure_triggers
 from flobc.model_export.export import read_model
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.resolve import describe_settings

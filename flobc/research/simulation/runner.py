@@ -14,9 +14,11 @@ import numpy as np
 
 from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.machine_info import describe_machine
-from flobc.chain.offchain_metadata import SiteNodes, save_sites
+from flobc.chain.offchain_metadata import save_sites
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.run_directory import (
     SCENARIO,
@@ -27,7 +29,6 @@ from flobc.chain.run_directory import (
     load_genesis,
     load_settings,
     load_tests,
-    lock_directory,
     open_file_stores,
     open_noise_key,
     record_machine,
@@ -45,7 +46,7 @@ from flobc.learning.task_api.capabilities import SerialTask, has_capability
 from flobc.learning.task_api.task import DatasetExamples, Task
 from flobc.learning.task_api.triggers import build_probes
 from flobc.learning.tasks import get_task
-from flobc.learning.tasks.task_code import validate_same_code
+from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.mapped_vectors import move_to_file
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
 from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from flobc.analysis.site_remarks import list_site_remarks, read_bodies
 from flobc.analysis.site_table import read_site_table
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name

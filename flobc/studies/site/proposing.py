@@ -13,8 +13,8 @@ from pathlib import Path
 from flobc.config.parameters import Given
 from flobc.errors import UsageError
 from flobc.learning.data.task_uri import TaskUri
-from flobc.learning.tasks.registry import SCRIPT, split_flower_name, split_script_name
-from flobc.learning.tasks.task_code import find_task_code
+from flobc.learning.user_code.task_code import find_task_code
+from flobc.learning.user_code.task_names import SCRIPT, split_flower_name, split_script_name
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
 from flobc.preparation.resolve import explain_masking_minimum, resolve
 from flobc.protocol.encoding import compute_digest

@@ -22,8 +22,8 @@ from flobc.errors import UsageError
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
-from flobc.learning.tasks.registry import SCRIPT
 from flobc.learning.user_code.importing import REQUIREMENTS
+from flobc.learning.user_code.task_names import SCRIPT
 from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training

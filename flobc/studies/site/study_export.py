@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.annotations import Annotations
 from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, IncompleteError, LocalProtocolError, UsageError, VerificationError, VersionError
 from flobc.model_export.folder import CHAIN, FOLDS, REPORTS, RESULTS_MANIFEST

@@ -16,12 +16,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 
-from flobc.adapters.grpc import BlobClient, LedgerServer
+from flobc.adapters.grpc import BlobClient
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.kafka import list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.model_history import ModelHistory
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.topic_threads import TopicReader, compute_log_pause_s

@@ -36,7 +36,7 @@ from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Splits, Task, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import choose_sample, describe_sample, get_sample_size
-from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.importing import list_unmet
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model, rehearse_export, validate_same_model

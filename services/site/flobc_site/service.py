@@ -23,10 +23,10 @@ from functools import partial
 from math import inf
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.filesystem.site_requests import mark_running
 from flobc.adapters.prometheus import Metrics
 from flobc.analysis.site_table import SiteTable
-from flobc.chain.run_directory import lock_directory
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
 from flobc.ports.telemetry import SILENCE, Meter

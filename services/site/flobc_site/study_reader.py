@@ -10,7 +10,7 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
 from flobc.chain.readers.remote_ledgers import RemoteReader
 from flobc.learning.task_api.task import Vector
-from flobc.node.aggregation import is_genuine
+from flobc.node.payload_transfer import is_genuine
 from flobc.node.peer_fetching import get_if_intact
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis, get_chain_id

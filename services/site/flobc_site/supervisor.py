@@ -44,8 +44,8 @@ from flobc.ops.local.launcher import HOST, Launch, become, fork_services, stop_p
 from flobc.ops.local.redis import start_redis
 from flobc.ports.sites import METRICS_ROLES, PORTS
 from flobc.runtime import connection_monitor
+from flobc.runtime.health_issues import read_health_issues
 from flobc.runtime.main import EXIT_STOPPED
-from flobc.runtime.participation_monitor import read_health_issues
 from flobc.runtime.service_logs import set_up_logging
 from flobc.runtime.settings import KafkaCommand, read_settings
 from flobc.studies.rules.checks import MAX_SENTENCE, SiteMeasurement

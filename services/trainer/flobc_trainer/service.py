@@ -21,14 +21,15 @@ from functools import partial
 
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
+from flobc.chain.annotations import Annotations
 from flobc.chain.invitations import find_join
-from flobc.chain.offchain_metadata import Annotations
 from flobc.errors import FlobcError, LogLostError
 from flobc.host.process_memory import keep_freed_models
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task, Vector
 from flobc.node.batched_training import BatchedTraining
-from flobc.node.chain_followers import Environment, LightFollower
+from flobc.node.chain_followers import Environment
+from flobc.node.light_follower import LightFollower
 from flobc.node.model_download import ModelUpdater
 from flobc.node.payload_transfer import build_records
 from flobc.node.peer_fetching import FetchedModels
@@ -51,12 +52,8 @@ from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.runtime.chain_metrics import StopHeight, compute_description_key, count_fetched, describe_chain, note_height
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, open_updates
-from flobc.runtime.participation_monitor import (
-    FILE_NAME,
-    HealthIssues,
-    Participation,
-    ShareReview,
-)
+from flobc.runtime.health_issues import FILE_NAME, HealthIssues
+from flobc.runtime.participation_monitor import Participation, ShareReview
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task

@@ -15,7 +15,7 @@ from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, keeps_state, prefers_many
 from flobc.learning.task_api.task import Examples, Task
 from flobc.learning.task_api.train_settings import decode_budget
-from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext

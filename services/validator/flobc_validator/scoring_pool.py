@@ -2,62 +2,38 @@
 
 from __future__ import annotations
 
-import functools
-import gc
 import logging
-import sys
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import psutil
 
-from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
-from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
-from flobc.adapters.grpc import BlobClient
+from flobc.adapters.filesystem.stores import FileModels, FileSteps
 from flobc.adapters.prometheus import Metrics
-from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
+from flobc.errors import DataError, FlobcError, TransientError
 from flobc.host.process_memory import (
-    RELEASE_S,
     collecting_rarely,
-    keep_freed_memory,
-    keep_freed_models,
-    release_freed_memory,
 )
 from flobc.host.process_pool import ProcessPool, WorkerDied
-from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.frameworks.thread_limits import prepare_worker
-from flobc.learning.task_api.calls import assign_node
-from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.task_api.task import Task
-from flobc.learning.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
-from flobc.learning.tasks.task_code import get_agreed_task
-from flobc.learning.user_code.plugins import allow_rules, require_rules
-from flobc.node.learning_engine import LearningEngine
-from flobc.node.payload_encryption import PayloadReader, ReadingStores
-from flobc.node.peer_fetching import FetchedModels, get_payload
+from flobc.learning.task_api.trigger_results import TriggerResult
 from flobc.node.retention import LINGERING_ROUNDS
-from flobc.node.validator_jobs import LocalScorer
-from flobc.node.warm_up import warm_up_validator
 from flobc.ports.telemetry import get_current_trace, within
-from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
-from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
-from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Measurement, RoundResult, UpdateHeader, Vote
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
-from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.service_logs import LoggedOutput, set_up_logging
-from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc.runtime.settings import ValidatorSettings
+
+if TYPE_CHECKING:
+    from flobc_validator.scoring_worker import ScoringWorker
 
 BATCH_SIZE = 8
 """Limit for the number of updates that are scored together.
@@ -69,7 +45,6 @@ CHECKED_NUMBERS = 1 << 22
 
 Passing a job to a worker costs as much as checking several small updates.
 """
-CACHE_BYTES = 128 * 1024 * 1024
 RETRY_S = 1.0
 REMEMBERED_ROUNDS = 3
 """Each job tells its worker which updates were settled recently. This is the number of rounds that the list covers.
@@ -117,9 +92,13 @@ class ScoringProcesses:
         It is called with None when the loss is finite again. It runs on a worker thread.
         """
 
-    def prepare(self) -> None:
-        """Wait until a worker has loaded its task and shard. **Raises** UsageError if that fails."""
-        self._has_triggers = self._call(_prepare)
+    def prepare(self) -> int:
+        """Wait until a worker has loaded its task and shard, and return the ``steps_per_model`` of its codec.
+
+        **Raises** UsageError if the worker cannot start.
+        """
+        self._has_triggers, steps_per_model = self._call(_prepare)
+        return steps_per_model
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and metric of a certified model. **Raises** NotFoundError, TransientError."""
@@ -262,103 +241,17 @@ def read_usage(number: int) -> tuple[float, int]:
         return 0.0, 0
 
 
-class _Worker:
-    """The global state of a worker process."""
-
-    engine: LearningEngine
-    scorer: LocalScorer
-    probes: Sequence[Probe]
-    find_nonfinite_value: Callable[[], str | None]
-
-
-def open_reading_stores(settings: ValidatorSettings, genesis: Genesis) -> ReadingStores | None:
-    """Return the stores of reading keys and secrets in the validator's directory, or None if updates are open.
-
-    Secrets are stored only if Kafka or this validator keeps settled updates, because they are of no use without them.
-    """
-    if genesis.params.payloads == "open":
-        return None
-    chain = get_chain_id(genesis)
-    keeps = settings.keep_payloads or settings.keep_updates
-    secrets = FileSecrets(settings.data / "secrets", chain) if keeps else None
-    payloads = FilePayloads(settings.data / "payloads", flush=False)
-    return ReadingStores(FileReadingKeys(settings.data / "reading", chain), secrets, payloads)
-
-
-def build_reader(settings: ValidatorSettings, genesis: Genesis) -> PayloadReader | None:
-    """Return the reader with which a worker decrypts updates, or None if they are open. **Raises** DataError."""
-    stores = open_reading_stores(settings, genesis)
-    return None if stores is None else PayloadReader(genesis, [load_key_file(settings.key)], stores=stores)
+_worker: ScoringWorker
+"""Exists only in a worker process, where the functions below run."""
 
 
 @collecting_rarely()
 def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     """Load the worker's task and shard. **Raises** UsageError, which the pool raises again for every job."""
-    threading.Thread(target=_release_memory_regularly, name="flobc-memory", daemon=True).start()
-    set_up_logging(settings.log_level)
-    sys.stdout = LoggedOutput(sys.stdout)
-    sys.stderr = LoggedOutput(sys.stderr, logging.WARNING)
-    keep_freed_memory()
-    keep_freed_models(4 * genesis.model.size)
-    try:
-        set_device(settings.device)
-        task = get_agreed_task(genesis.task, genesis.code)
-        allow_rules(settings.allow_rules.split(","))
-        require_rules(genesis.params)
-        prepare_worker()  # after the task has loaded its library
-        peers = find_validator_addresses(settings.validators)
-        client = None
-        if peers:
-            sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
-            client = BlobClient(peers, settings.build_tls(), sign=sign)
-        payloads = FilePayloads(settings.data / "payloads", flush=False)
-        engine = LearningEngine(
-            task,
-            genesis,
-            FetchedModels(FileModels(settings.data / "models"), client.get_model if client else None),
-            functools.partial(get_payload, payloads, client.get_payload if client else None),
-            CACHE_BYTES,
-            reader=build_reader(settings, genesis),
-            # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
-            steps=FileSteps(settings.data / "steps", flush=False),
-        )
-        shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
-        assign_node(task, "validator", settings.get_shard_assignment().index, settings.launcher)
-        validate_same_model(task, genesis)
-        _ensure_first_model(task, genesis, settings)
-        warm_up_validator(genesis)
-        _Worker.engine = engine
-        _Worker.scorer = LocalScorer(engine, shard)
-        _Worker.probes = build_probes(task, find_source(settings.data_sets, settings.seed), shard)
-        _Worker.find_nonfinite_value = lambda: find_nonfinite_validation_value(
-            task, settings.get_shard_assignment(), len(genesis.trainers)
-        )
-        gc.freeze()  # the task's library is large and stays
-    except FlobcError as error:
-        raise UsageError(str(error)) from error
-    except Exception as error:  # a user's task may raise any exception
-        raise UsageError(f"A scoring process cannot start ({describe_origin(error)}).") from error
+    from flobc_validator.scoring_worker import start_worker  # noqa: PLC0415 - not in the service's process
 
-
-def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSettings) -> None:
-    """Compute the chain's first model if this validator lacks it, because in a study no validator is given one."""
-    models = FileModels(settings.data / "models")
-    if models.has(genesis.initial_model):
-        return
-    first = compute_first_model(task, genesis.model, settings.seed)
-    if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
-        models.put(genesis.initial_model, first)
-    else:
-        logger.warning(
-            "The task computes another first model here than the chain has, so this validator fetches it from the "
-            "others. If none has it, the chain cannot start; use the seed and the libraries of the chain's author."
-        )
-
-
-def _release_memory_regularly() -> None:
-    while True:
-        time.sleep(RELEASE_S)
-        release_freed_memory()
+    global _worker  # noqa: PLW0603 - the state of this worker
+    _worker = start_worker(settings, genesis)
 
 
 def _do(trace: str, work: Callable[..., T], *arguments: object) -> T:
@@ -370,24 +263,24 @@ def _do(trace: str, work: Callable[..., T], *arguments: object) -> T:
         raise TransientError(f"A scoring process cannot continue now: {error}", RETRY_S) from error
 
 
-def _prepare() -> bool:
-    """Return whether the validator has triggers. The caller also learns that a worker has started."""
-    return bool(_Worker.probes)
+def _prepare() -> tuple[bool, int]:
+    """Return whether the validator has triggers, and how many steps together are no larger than a model."""
+    return bool(_worker.probes), _worker.steps_per_model
 
 
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
     """Evaluate a certified model. **Raises** _NoLoss if that is impossible on this shard."""
     try:
-        return _Worker.scorer.evaluate(duty)
+        return _worker.scorer.evaluate(duty)
     except DataError as error:
-        _Worker.engine.get_model(duty.model)  # raises DataError again if another validator's answer was the cause
+        _worker.engine.get_model(duty.model)  # raises DataError again if another validator's answer was the cause
         raise _NoLoss(str(error)) from error
 
 
 def _explain() -> str:
     """Return why the newest model has no finite loss on the shard."""
     try:
-        gap = _Worker.find_nonfinite_value()
+        gap = _worker.find_nonfinite_value()
     except (FlobcError, OSError) as error:  # a retry would delay the evaluation, and with it all votes
         return f"its scores are all 0. The cause is unknown, because its data cannot be searched ({error})."
     if gap is not None:
@@ -396,21 +289,21 @@ def _explain() -> str:
 
 
 def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[bytes]) -> list[Vote | None]:
-    _Worker.engine.drop_updates(settled)
-    return _Worker.scorer.score(duties, elapsed_ms)
+    _worker.engine.drop_updates(settled)
+    return _worker.scorer.score(duties, elapsed_ms)
 
 
 def _assess(duty: Assess) -> Measurement:
-    return _Worker.scorer.assess(duty)
+    return _worker.scorer.assess(duty)
 
 
 def _measure_triggers(model: bytes) -> list[TriggerResult]:
-    return measure_triggers(_Worker.engine.task, _Worker.engine.get_model(model), _Worker.probes)
+    return _worker.measure_triggers(model)
 
 
 def _read_boxes(headers: tuple[UpdateHeader, ...]) -> list[bytes]:
-    return _Worker.scorer.read_boxes(headers)
+    return _worker.scorer.read_boxes(headers)
 
 
 def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:
-    return _Worker.scorer.aggregate(closed, parent)
+    return _worker.scorer.aggregate(closed, parent)

@@ -27,20 +27,17 @@ from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.errors import UsageError
-from flobc.learning.task_api.model_spec import build_step_coding
-from flobc.learning.tasks.task_code import validate_same_code
 from flobc.learning.user_code.plugins import require_rules
-from flobc.node.aggregation import is_genuine
+from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.chain_followers import Environment, LiveFollower
-from flobc.node.payload_encryption import ReadingStores
-from flobc.node.payload_transfer import Receiver
+from flobc.node.payload_transfer import Receiver, is_genuine
 from flobc.node.peer_fetching import get_if_intact
 from flobc.node.retention import Prunable, Retention
 from flobc.node.seeds import Durations
 from flobc.node.topic_threads import Outbox, TopicReader, compute_log_pause_s, compute_updates_pause_s
 from flobc.node.validator import ValidatorNode
-from flobc.node.validator_jobs import Scorer
-from flobc.ports.stores import PayloadStore, SealStore
+from flobc.ports.scorer import Scorer
+from flobc.ports.stores import PayloadStore, ReadingStores, SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.joins_and_equivocation import count_free_places
@@ -58,14 +55,15 @@ from flobc.protocol.sync_schemes import get_target
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
+from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, FILE_NAME, HealthIssues
 from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_validator_start
-from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME, HealthIssues
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc_validator.best_model_keeper import BestModelKeeper
 from flobc_validator.log_recovery import LogRecovery
-from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
+from flobc_validator.reading_stores import open_reading_stores
+from flobc_validator.scoring_pool import ScoringProcesses, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
 from flobc_validator.trigger_monitor import TriggerMonitor
 
@@ -173,9 +171,13 @@ def _serve(service: ValidatorService, scorer: ScoringProcesses, server: BlobServ
         server.set_serving(not missing)
         loop.metrics.set("flobc_ready", not missing)
 
+    def on_prepared(steps_per_model: int) -> None:
+        service.limit_steps(steps_per_model)
+        have("scorer")
+
     service.start(lambda: have("log"))
     watch_workers(scorer.list_workers, loop)
-    loop.scheduler.submit("prepare", scorer.prepare, 0, lambda _: have("scorer"))
+    loop.scheduler.submit("prepare", scorer.prepare, 0, on_prepared)
     try:
         loop.run()
     finally:
@@ -359,7 +361,7 @@ class ValidatorService:
             parts.held,
             None if parts.keep_payloads else parts.payloads,
             parts.chain.genesis.initial_model,
-            max(FEWEST_STEPS, build_step_coding(parts.chain.genesis).steps_per_model),
+            kept_steps=None,
         )
         self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
         self._traces = ValidatorTraces(loop.tracer)
@@ -415,6 +417,10 @@ class ValidatorService:
         self._loop.step = self._step
         self._retention.on_block(self._from.state.head.header)
         self._log.start({0: self._from.offset}, self._follower.expect)
+
+    def limit_steps(self, steps_per_model: int) -> None:
+        """Start to delete old steps. Only the scorer loads the codec, and so knows how many are as large as a model."""
+        self._retention.limit_steps(max(FEWEST_STEPS, steps_per_model))
 
     def stop(self) -> None:
         """Stop reading."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 
 from flobc.node.topic_threads import Outbox
-from flobc.node.validator_jobs import Scorer
+from flobc.ports.scorer import Scorer
 from flobc.ports.telemetry import MAX_TRACES, NO_SPAN, Span, Tracer, spanning
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Header

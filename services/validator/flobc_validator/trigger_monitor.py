@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from flobc.errors import FlobcError
-from flobc.learning.task_api.triggers import TriggerResult, describe_backdoors
+from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Header

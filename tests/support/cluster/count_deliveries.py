@@ -15,7 +15,7 @@ from pathlib import Path
 
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
-from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import FlobcError, TransientError, VerificationError
 from flobc.ops.load_test.delivery_check import DecisionLog, DeliveryCheck
 from flobc.ports.topics import get_topic_names

@@ -12,9 +12,10 @@ import pytest
 
 from examples.numpy_task import task
 from flobc import RunResult, run
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
-from flobc.analysis.contribution import ContributionTotals, describe_range, estimate_block, read_statement
+from flobc.analysis.contribution import ContributionTotals, estimate_block
+from flobc.analysis.contribution_statement import describe_range, read_statement
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.protocol.blocks import EMPTY_BODY, Block

@@ -28,7 +28,7 @@ from flobc.analysis.problem_notices import (
     read_symptoms,
 )
 from flobc.analysis.site_table import WINDOW
-from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.annotations import Annotations
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter

@@ -8,7 +8,7 @@ import pytest
 from flobc import TorchTask, TrainSettings, run
 from flobc.analysis.problem_notices import BlockSymptoms, find_notices, list_site_warnings
 from flobc.analysis.site_table import BlockMeasurements, SiteTotals, list_cells
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.tasks import get_task
 from flobc.learning.tasks.models import build_mlp

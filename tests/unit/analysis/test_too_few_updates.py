@@ -4,7 +4,7 @@ import pytest
 
 from flobc import simulate
 from flobc.analysis.problem_notices import NoticeWatch
-from flobc.chain.offchain_metadata import SiteNodes
+from flobc.chain.annotations import SiteNodes
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.studies.results.methods import describe_training

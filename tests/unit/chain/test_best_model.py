@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from flobc import verify
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.chain.best_model import find_best
 from flobc.chain.export import export_chain
 from flobc.chain.local_system_directory import CHECKPOINT, save_plan

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.filesystem.stores import FileSeals
-from flobc.adapters.kafka import StoredTopic
+from flobc.adapters.kafka.segment_reader import StoredTopic
 from flobc.chain.local_system_directory import CHECKPOINT
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis

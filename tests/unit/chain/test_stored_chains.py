@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 import flobc
-from flobc.adapters.grpc import LedgerServer, servicers
+from flobc.adapters.grpc import servicers
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, OldVersionError, UnknownVersionError

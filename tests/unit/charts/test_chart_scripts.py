@@ -11,8 +11,8 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import claim_unused, create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.invitations import find_join
-from flobc.chain.run_directory import load_genesis_file
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from tests.support.chart_scripts import Api, enrol, mount, run_job, serve_api, store

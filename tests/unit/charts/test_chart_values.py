@@ -403,7 +403,7 @@ def test_a_data_set_may_come_from_a_volume_or_from_an_image() -> None:
 
 
 def test_the_tasks_of_the_images_need_no_other_image() -> None:
-    from flobc.learning.tasks.registry import shipped_names  # noqa: PLC0415 - only where the chart is rendered
+    from flobc.learning.user_code.task_names import shipped_names  # noqa: PLC0415 - only where the chart is rendered
 
     for task in (*shipped_names(), "digits:mlp", "synthetic:examples=50,seed=1"):
         assert render({"chain": {"task": task}, "data": {"existingClaim": "sets"}})

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.grpc import LedgerServer, TlsSettings
+from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.cli.main import EXIT_USAGE, main
 from flobc.errors import UsageError
 from flobc.runtime.settings import find_kafka, find_redis, find_tls

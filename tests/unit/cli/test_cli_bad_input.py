@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flobc import run
-from flobc.chain.run_directory import lock_directory
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.cli.main import main
 from flobc.protocol.versions import PROTOCOL_VERSION
 

@@ -15,7 +15,8 @@ import click
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import LedgerServer, TlsSettings
+from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, main, program
 from flobc.protocol.encoding import encode
 from tests.support.certificates import build_authority, build_tls

@@ -16,8 +16,9 @@ import pytest
 from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
+from flobc.chain.annotations import Annotations
 from flobc.chain.local_system_directory import NAMES
-from flobc.chain.offchain_metadata import Annotations, find_annotations, load_names
+from flobc.chain.offchain_metadata import find_annotations, load_names
 from flobc.chain.readers import open_chain
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer

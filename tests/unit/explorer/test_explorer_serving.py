@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.errors import UsageError
 from flobc.explorer import server as serving

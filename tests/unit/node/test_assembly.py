@@ -7,7 +7,7 @@ import dataclasses
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.node.aggregation import is_complete
+from flobc.node.payload_transfer import is_complete
 from flobc.ports.stores import Payload
 from tests.support.payloads import build_payload
 

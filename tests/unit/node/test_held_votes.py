@@ -9,7 +9,7 @@ from flobc.node.chain_followers import Environment, Follower
 from flobc.node.schedulers import VirtualScheduler
 from flobc.node.seeds import Durations
 from flobc.node.validator import ValidatorNode
-from flobc.node.validator_jobs import Scorer
+from flobc.ports.scorer import Scorer
 from flobc.protocol.messages import BaseReport, Vote, VoteBatch, decode_record
 from flobc.protocol.roles.duty_types import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.validator import build_score_vote

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, TransientError, VerificationError
 from flobc.node import chain_followers as light_follower
-from flobc.node.chain_followers import LightFollower
+from flobc.node.light_follower import LightFollower
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
 from flobc.protocol.encoding import encode
@@ -372,7 +372,7 @@ class Replicas(Ledger):
 
 
 def test_a_ledger_that_names_a_height_it_cannot_show_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flobc.node.chain_followers.RETRY_S", 0.01)
+    monkeypatch.setattr("flobc.node.light_follower.RETRY_S", 0.01)
     replicas = Replicas()
     trainer = Trainer(replicas)
     trainer.live(blocks=1)

@@ -11,8 +11,8 @@ from flobc.adapters.filesystem import decryption_key_store
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets, StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.errors import DataError, NotFoundError, PayloadFault
-from flobc.node.payload_encryption import PayloadReader, ReadingStores, build_context, encrypt_chunks
-from flobc.ports.stores import Payload
+from flobc.node.payload_encryption import PayloadReader, build_context, encrypt_chunks
+from flobc.ports.stores import Payload, ReadingStores
 from flobc.protocol.identity import Identity
 from tests.support.dialogue import build_genesis, build_params, identities, identity
 from tests.support.payloads import build_payload

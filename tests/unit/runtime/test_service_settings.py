@@ -17,7 +17,7 @@ import numpy as np
 import pytest
 
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import PACKAGES, DataError, TransientError, UsageError
 from flobc.node.peer_fetching import FetchedModels
 from flobc.ports.topics import get_topic_names

@@ -11,6 +11,7 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -18,20 +19,22 @@ import pytest
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.adapters.prometheus import Metrics
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError, TransientError
 from flobc.learning.tasks import get_task
 from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
-from flobc.preparation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
+from flobc.preparation.data_shards import find_nonfinite_training_value, load_training_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
-from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues, Participation, compute_quiet_span
+from flobc.runtime.health_issues import FILE_NAME, HealthIssues
+from flobc.runtime.participation_monitor import Participation, compute_quiet_span
 from flobc.runtime.settings import ValidatorSettings
-from flobc_validator.scoring_pool import ScoringProcesses, _explain, _Worker
+from flobc_validator.scoring_pool import ScoringProcesses, _explain
 from tests.support.dialogue import Chain, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
@@ -330,5 +333,6 @@ def test_data_that_cannot_be_read_again_keeps_no_evaluation_back(monkeypatch: py
     def find_nonfinite_value() -> str | None:
         raise DataError("There is no file table.csv; check the path.")
 
-    monkeypatch.setattr(_Worker, "find_nonfinite_value", find_nonfinite_value, raising=False)
+    worker = SimpleNamespace(find_nonfinite_value=find_nonfinite_value)
+    monkeypatch.setattr("flobc_validator.scoring_pool._worker", worker, raising=False)
     assert "because its data cannot be searched (There is no file table.csv" in str(_explain())

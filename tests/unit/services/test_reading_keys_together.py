@@ -10,8 +10,8 @@ import pytest
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.errors import NotFoundError
 from flobc.node import trainer
-from flobc.node.payload_encryption import PayloadReader, ReadingStores, encrypt_chunks
-from flobc.ports.stores import Payload
+from flobc.node.payload_encryption import PayloadReader, encrypt_chunks
+from flobc.ports.stores import Payload, ReadingStores
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Fault, ReadingKey, read_record

@@ -9,7 +9,7 @@ import pytest
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.node.payload_encryption import ReadingStores
+from flobc.ports.stores import ReadingStores
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import NO_SIGNATURE, Seal
 from flobc.runtime.settings import ValidatorSettings

@@ -17,7 +17,7 @@ import pytest
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import RemoteProtocolError
-from flobc.node.chain_followers import LightFollower
+from flobc.node.light_follower import LightFollower
 from flobc.protocol.messages import Status, UpdateHeader, decode_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, Topics
 from flobc_trainer.service import TrainerHost

@@ -12,11 +12,12 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError
-from flobc.learning.task_api.triggers import TriggerResult, build_probes, measure_triggers
+from flobc.learning.task_api.trigger_results import TriggerResult
+from flobc.learning.task_api.triggers import build_probes, measure_triggers
 from flobc.ops.doctor import check_health_issues
 from flobc.ports.telemetry import Meter
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME
+from flobc.runtime.health_issues import BACKDOORS_FILE_NAME
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_pool import ScoringProcesses
 from flobc_validator.trigger_monitor import TriggerMonitor

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.adapters.prometheus import Metrics
 from flobc.analysis.absences import CAUSES, Absence, Attendance
+from flobc.chain.annotations import NO_ANNOTATIONS, SiteNodes
 from flobc.chain.export import export_chain
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, SiteNodes
 from flobc.chain.readers import open_chain
 from flobc.cli.chain_location import ChainLocation
 from flobc.cli.main import main
@@ -25,10 +25,10 @@ from flobc.runtime.chain_metrics import ChainMetrics
 from flobc.studies.rules.recomputing import MAX_UPDATE_BYTES, count_update_bytes, is_recomputed
 from flobc.studies.rules.reports import OutcomeProof
 from flobc.studies.site.study_export import write_study_export
-from flobc.study_proof.chain_study import read_annotations, require_consented
 from flobc.study_proof.documents import decode_document
 from flobc.study_proof.proof import StudyProof
 from flobc.study_proof.records import Status, sign_record
+from flobc.study_proof.stored_study import read_annotations, require_consented
 from tests.support.explored import HOSTILE
 from tests.support.small_chain import build_task
 from tests.support.studies import FEDERATION, KEYS

@@ -33,7 +33,7 @@ from flobc.learning.task_api.train_settings import (
     decode_train_settings,
     list_train_settings,
 )
-from flobc.learning.tasks.task_code import get_agreed_task
+from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.plugins import require_rules
 from flobc.preparation.genesis_builder import warn_of_single_step
 from flobc.preparation.resolve import change_params, change_training

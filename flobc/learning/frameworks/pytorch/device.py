@@ -15,6 +15,7 @@ from flobc.errors import UsageError
 if TYPE_CHECKING:
     import torch
 
+DEVICE_PATTERN = r"^(auto|cpu|cuda(:(0|[1-9][0-9]?))?)$"
 _chosen = "cpu"
 
 

@@ -12,7 +12,7 @@ from itertools import islice
 import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.analysis.problem_notices import NoticeWatch
-from flobc.chain.offchain_metadata import Annotations
+from flobc.chain.annotations import Annotations
 from flobc.chain.round_observers import Observer
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
 from flobc.errors import FlobcError, UsageError

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
+from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.filesystem.text_files import load_json, load_text
-from flobc.chain.run_directory import lock_directory
 from flobc.config.attack_notation import AttackSpec
 from flobc.config.parameters import PARAMETERS, Given, read_values, spell
 from flobc.config.run_parameters import ResolvedSettings
@@ -30,7 +30,7 @@ from flobc.config.yaml_loader import build_node, merge, parse_document, write_no
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.task_api.task import Task
 from flobc.learning.tasks import get_task
-from flobc.learning.tasks.task_code import compute_code_digest
+from flobc.learning.user_code.task_code import compute_code_digest
 from flobc.numerics.thread_pool import available_cores
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.resolve import resolve

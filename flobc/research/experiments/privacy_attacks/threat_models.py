@@ -12,12 +12,12 @@ from pathlib import Path
 
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.node.masked_updates import derive_masking_key
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.stores import Payload
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.identity import Identity
+from flobc.protocol.masking import derive_masking_key
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
 from flobc.protocol.quorum import get_fault_tolerance, get_quorum
 from flobc.research.simulation.trainers import FIRST_ENTROPY

@@ -35,11 +35,12 @@ from flobc import (
     run,
     split_three_ways,
 )
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.learning.data.party_files import find_nonfinite_value
 from flobc.learning.frameworks.pytorch.batch_cache import BatchCache
 from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.determinism import GeneratorStates
-from flobc.preparation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
+from flobc.preparation.data_shards import load_training_shards, load_validation_shard
 
 SETTINGS = TrainSettings(batch_size=4, epochs=2)
 ROWS = torch.randn(24, 5, generator=torch.Generator().manual_seed(0))

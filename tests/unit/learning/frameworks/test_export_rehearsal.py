@@ -11,7 +11,7 @@ from torch import nn
 from flobc import Examples, Splits, TorchTask, TrainSettings, run
 from flobc.errors import UsageError
 from flobc.learning.task_api.model_spec import build_model_spec
-from flobc.learning.tasks.task_code import find_task_code
+from flobc.learning.user_code.task_code import find_task_code
 
 ROWS = Examples(np.random.default_rng(0).normal(size=(16, 8)), np.arange(16) % 2)
 

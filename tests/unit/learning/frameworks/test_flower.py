@@ -22,6 +22,7 @@ from flwr.serverapp.strategy import FedAvg
 
 from flobc import run
 from flobc.cli.main import main
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.flower.record_encoding import decode_records, encode_records
 from flobc.learning.task_api.calls import measure
@@ -31,7 +32,7 @@ from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.ops.local.system import create_system
-from flobc.preparation.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
+from flobc.preparation.data_shards import build_shards, load_training_shards, load_validation_shard
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.runtime.settings import TrainerSettings

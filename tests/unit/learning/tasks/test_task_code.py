@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.tasks.task_code import compute_code_digest, find_task_code, get_agreed_task, validate_same_code
+from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.user_code.task_code import compute_code_digest, find_task_code, validate_same_code
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
 from tests.support.dialogue import build_genesis

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from flobc.learning.tasks.task_code import compute_code_digest, find_task_code
+from flobc.learning.user_code.task_code import compute_code_digest, find_task_code
 from flobc.studies.site.job_folder import CODE, JobPlan, write_job_input
 from tests.support.studies import build_proposal
 

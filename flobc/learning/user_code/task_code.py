@@ -10,9 +10,6 @@ import tomllib
 from pathlib import Path
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.task_uri import PREFIX, validate_paths
-from flobc.learning.task_api.task import Task
-from flobc.learning.tasks.registry import SCRIPT, get_task, shipped_names, split_flower_name, split_script_name
 from flobc.learning.user_code.importing import (
     Code,
     collect,
@@ -21,6 +18,14 @@ from flobc.learning.user_code.importing import (
     list_files,
     list_unmet,
     read_source,
+)
+from flobc.learning.user_code.task_names import (
+    DATA,
+    FLOWER,
+    SCRIPT,
+    shipped_names,
+    split_flower_name,
+    split_script_name,
 )
 
 logger = logging.getLogger(__name__)
@@ -37,11 +42,11 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
     """
     directory = directory or Path.cwd()
     name, colon, rest = text.partition(":")
-    if name in (*shipped_names(), PREFIX):
+    if name in (*shipped_names(), DATA):
         return None
     if name == SCRIPT:
         return find_code(split_script_name(rest)[0], directory)
-    if name == "flower":
+    if name == FLOWER:
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
     return find_code(name, directory) if colon or name.endswith(".py") else None
 
@@ -69,7 +74,7 @@ def validate_same_code(name: str, digest: bytes) -> None:
     if (
         not own
         and colon
-        and module not in (*shipped_names(), PREFIX, SCRIPT, "flower")
+        and module not in (*shipped_names(), DATA, SCRIPT, FLOWER)
         and find_package(module, Path.cwd())
     ):
         raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
@@ -79,20 +84,6 @@ def validate_same_code(name: str, digest: bytes) -> None:
             f"{own.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the files "
             "with which the chain was created."
         )
-
-
-def get_agreed_task(name: str, digest: bytes, *, is_own: bool = False) -> Task:
-    """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
-
-    Only the task of a run on this machine (``is_own``) may name files outside its data (CHAIN-36).
-
-    **Raises** UsageError if the code differs, if the name has such a path, or like ``get_task``.
-    """
-    if not is_own:
-        validate_paths(name)
-    validate_same_code(name, digest)
-    warn_of_other_versions(name)
-    return get_task(name)
 
 
 def warn_of_other_versions(name: str) -> None:

@@ -1,0 +1,263 @@
+"""A ledger's gRPC server: the service Ledger of proto/flobc/v1. It works with any implementation of the stores."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NoReturn
+
+import grpc
+
+from flobc.adapters.grpc.connections import TlsSettings
+from flobc.adapters.grpc.generated import ledger_pb2, pieces_pb2
+from flobc.adapters.grpc.servers import ServiceServer
+from flobc.adapters.grpc.servicers import GetCheckpoint, send_checkpoint
+from flobc.adapters.grpc.streaming import (
+    CertifiedBlocks,
+    SharedReads,
+    SharedSteps,
+    answering,
+    refuse,
+    require_digest,
+    require_height,
+    require_held,
+    send_model,
+    send_object,
+    send_step,
+)
+from flobc.adapters.grpc.stubs import LEDGER, add_service
+from flobc.errors import UsageError
+from flobc.ports.ledger_client import MAX_PAGE
+from flobc.ports.stores import BlockStore, Readable, StateStore
+from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
+from flobc.protocol.best_model import BestModel
+from flobc.protocol.blocks import EMPTY_BODY, Block, Header, find_update_proof
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import Genesis
+
+if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
+
+
+DEFAULT_PAGE = 100
+MAX_PAGE_BYTES = 2 * 1024 * 1024
+MAX_OLDER_MODELS = 4
+"""Further requests for other models than the newest wait, because each is computed and stays in memory while sent."""
+GetBest = Callable[[], BestModel | None]
+
+
+class LedgerServicer:
+    """The gRPC service Ledger. Its .proto file defines the names of the methods.
+
+    The decorator ``answering`` turns errors into gRPC statuses.
+    """
+
+    def __init__(
+        self,
+        genesis: Genesis,
+        blocks: BlockStore,
+        states: StateStore,
+        models: Readable[Vector],
+        steps: Readable[bytes] | None,
+        certified: CertifiedBlocks,
+        get_checkpoint: GetCheckpoint,
+        *,
+        get_best: GetBest,
+        study: bytes | None,
+    ) -> None:
+        self._genesis = genesis
+        self._genesis_header = build_initial_state(genesis).head.header
+        self._blocks = blocks
+        self._states = states
+        self._models = SharedReads(models.get)
+        self._steps = SharedSteps(steps)
+        self._older_models = asyncio.Semaphore(MAX_OLDER_MODELS)
+        self._certified = certified
+        self._get_checkpoint = get_checkpoint
+        self._get_best = get_best
+        self._study = study
+
+    @answering
+    async def GetHead(
+        self, request: ledger_pb2.GetHeadRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.GetHeadResponse:
+        """Answer with the newest header and certificate."""
+        height = await self._certified.read_head()
+        block = require_held(await self._certified.get(height) if height else None, "any block but the genesis")
+        return ledger_pb2.GetHeadResponse(block=block)
+
+    @answering
+    async def GetBlock(self, request: ledger_pb2.GetBlockRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream a block with its body."""
+        block = await self._read_block(require_height(request.height))
+        await send_object(context, ledger_pb2.GetBlockResponse, await asyncio.to_thread(encode, block), "the block")
+
+    @answering
+    async def ListBlocks(
+        self, request: ledger_pb2.ListBlocksRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.ListBlocksResponse:
+        """Answer with a page of headers and certificates."""
+        height = require_height(request.from_height)
+        if request.limit > MAX_PAGE:
+            raise UsageError(f"A page has at most {MAX_PAGE} blocks, not {request.limit}; ask for several pages.")
+        head = await self._certified.read_head()
+        stop = min(head + 1, height + (request.limit or DEFAULT_PAGE))
+        page = []
+        size_bytes = 0
+        while height < stop and size_bytes < MAX_PAGE_BYTES:
+            block = await self._certified.get(height)
+            if block is None:
+                await self._refuse_gap(context, height)
+            page.append(block)
+            size_bytes += len(block)
+            height += 1
+        return ledger_pb2.ListBlocksResponse(blocks=page, next_height=height if height <= head else 0)
+
+    @answering
+    async def Follow(self, request: ledger_pb2.FollowRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream headers and certificates one at a time, so that no queue grows for a slow client."""
+        height = require_height(request.from_height)
+        self._certified.notify(height)
+        while await self._certified.wait_for(height):
+            block = await self._certified.get(height)
+            if block is None:
+                await self._refuse_gap(context, height)
+            await context.write(ledger_pb2.FollowResponse(block=block))
+            height += 1
+        await refuse(context, grpc.StatusCode.UNAVAILABLE, "This server is stopping; continue at another server.")
+
+    @answering
+    async def GetModel(self, request: ledger_pb2.GetModelRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream a model."""
+        match request.WhichOneof("model"):
+            case "digest":
+                digest = require_digest("model's digest", request.digest)
+            case "height":
+                digest = (await self._read_header(request.height)).model
+            case _:
+                raise UsageError("The request names no model; send its digest or a height.")
+        newest = await self._read_header(await self._certified.read_head())
+        async with contextlib.nullcontext() if digest == newest.model else self._older_models:
+            model = require_held(await self._models.get(digest), f"model {digest.hex()[:12]}")
+            chunk_size = self._genesis.model.chunk_size
+            contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=chunk_size)
+            await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
+
+    @answering
+    async def GetStep(self, request: ledger_pb2.GetStepRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream a step."""
+        await send_step(context, ledger_pb2.GetStepResponse, await self._steps.get(request.digest), request.first_piece)
+
+    @answering
+    async def GetProof(
+        self, request: ledger_pb2.GetProofRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.GetProofResponse:
+        """Answer with a block's decision on an update, and the proof that the block includes this decision."""
+        update = require_digest("update's id", request.update)
+        block = await self._read_block(require_height(request.height))
+        proof = require_held(
+            await asyncio.to_thread(find_update_proof, block, update),
+            f"a decision of block {request.height} on update {update.hex()[:12]}",
+        )
+        return ledger_pb2.GetProofResponse(proof=encode(proof))
+
+    @answering
+    async def GetState(self, request: ledger_pb2.GetStateRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream an encoded core state."""
+        match request.WhichOneof("state"):
+            case "digest":
+                digest = require_digest("state's digest", request.digest)
+            case "height":
+                digest = (await self._read_header(request.height)).state
+            case _:
+                raise UsageError("The request names no state; send its digest or a height.")
+        state = require_held(await asyncio.to_thread(self._states.get, digest), f"state {digest.hex()[:12]}")
+        await send_object(context, ledger_pb2.GetStateResponse, state, "the state")
+
+    @answering
+    async def GetGenesis(self, request: ledger_pb2.GetGenesisRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream block 0."""
+        await send_object(context, ledger_pb2.GetGenesisResponse, encode(self._genesis), "the genesis")
+
+    @answering
+    async def GetCheckpoint(self, request: ledger_pb2.GetCheckpointRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream the checkpoint from which to read the chain."""
+        await send_checkpoint(context, ledger_pb2.GetCheckpointResponse, self._get_checkpoint)
+
+    async def GetBest(
+        self, request: ledger_pb2.GetBestRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.GetBestResponse:
+        """Return the blocks that name the best model."""
+        best = require_held(await asyncio.to_thread(self._get_best), "a best model yet")
+        block, child = (encode(Block(item.header, item.certificate, EMPTY_BODY)) for item in (best.block, best.child))
+        return ledger_pb2.GetBestResponse(block=block, child=child)
+
+    @answering
+    async def GetStudy(self, request: ledger_pb2.GetStudyRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream the proof of the chain's study."""
+        await send_object(context, ledger_pb2.GetStudyResponse, require_held(self._study, "a study"), "the study")
+
+    async def _read_block(self, height: int) -> Block:
+        return require_held(await asyncio.to_thread(self._blocks.get, height), f"block {height}")
+
+    async def _read_header(self, height: int) -> Header:
+        if height == 0:
+            return self._genesis_header
+        data = require_held(await self._certified.get(height), f"block {height}")
+        return decode(Block, data).header
+
+    async def _refuse_gap(self, context: grpc.aio.ServicerContext, height: int) -> NoReturn:
+        sentence = f"Block {height} is missing at this server, which has later ones; use another server."
+        await refuse(context, grpc.StatusCode.DATA_LOSS, sentence)
+
+
+class LedgerServer(ServiceServer):
+    """Serves a chain's blocks, states, models and steps.
+
+    ``get_checkpoint`` returns where its readers start. ``study`` is the content of the chain's ``study.json``.
+    """
+
+    def __init__(
+        self,
+        genesis: Genesis,
+        blocks: BlockStore,
+        states: StateStore,
+        models: Readable[Vector],
+        tls: TlsSettings | None = None,
+        meter: Meter = SILENCE,
+        tracer: Tracer = NO_TRACES,
+        get_checkpoint: GetCheckpoint = lambda: None,
+        *,
+        steps: Readable[bytes] | None = None,
+        get_best: GetBest = lambda: None,
+        study: bytes | None = None,
+    ) -> None:
+        super().__init__(LEDGER.full_name, tls, meter, tracer)
+        self._get_checkpoint = get_checkpoint
+        self._get_best = get_best
+        self._study = study
+        self._parts = (genesis, blocks, states, models, steps)
+        self._certified = CertifiedBlocks(blocks)
+
+    def notify(self, height: int) -> None:
+        """Tell followers that the store has the block at ``height``. Any thread may call this; it never blocks.
+
+        Without this call, followers get the block up to a second later.
+        """
+        if self._loop is not None:
+            self._loop.call_soon_threadsafe(self._certified.notify, height)
+
+    def _add_to(self, server: grpc.aio.Server) -> None:
+        self._certified = CertifiedBlocks(self._parts[1])
+        servicer = LedgerServicer(
+            *self._parts, self._certified, self._get_checkpoint, get_best=self._get_best, study=self._study
+        )
+        add_service(LEDGER, servicer, server)
+
+    def _before_stop(self) -> None:
+        self._certified.stop()
+
+    async def _run_beside(self) -> None:
+        await self._certified.watch()

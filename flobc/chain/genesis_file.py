@@ -1,0 +1,29 @@
+"""Read a genesis from a file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.errors import DataError, RemoteProtocolError
+from flobc.protocol.genesis import Genesis, decode_genesis
+
+_MAX_BYTES = 1 << 28
+
+
+def load_genesis_file(path: Path, release: str | None = None, *, reads_earlier: bool = False) -> Genesis:
+    """Return the genesis in a file; see ``decode_genesis``. **Raises** DataError.
+
+    Symbolic links are followed, because Kubernetes mounts files as links.
+    """
+    sentence = "There is no usable genesis in {} ({}); use the genesis with which the chain started."
+    try:
+        data = read_regular(path.resolve(), _MAX_BYTES)
+    except (OSError, DataError) as error:
+        raise DataError(sentence.format(path, error)) from error
+    if data is None:
+        raise DataError(sentence.format(path, "there is no such file"))
+    try:
+        return decode_genesis(data, str(path), release, reads_earlier=reads_earlier)
+    except RemoteProtocolError as error:
+        raise DataError(sentence.format(path, error)) from error

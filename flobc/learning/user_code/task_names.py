@@ -1,0 +1,38 @@
+"""Take a task's name apart without importing any task."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+from flobc.errors import UsageError
+
+IMAGE_TASKS = ("digits", "mnist", "fashion-mnist")
+DATA = "data"
+FLOWER = "flower"
+SCRIPT = "script"
+_FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
+
+
+def split_flower_name(text: str) -> tuple[str, str]:
+    """Return the folder and the changes to the configuration in ``PATH key=value key=value``."""
+    match = _FLOWER_NAME.fullmatch(text)
+    return (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
+
+
+def split_script_name(text: str) -> tuple[str, list[str]]:
+    """Return the file and the arguments in ``FILE ARGUMENT...``, as a shell splits them. **Raises** UsageError."""
+    try:
+        file, *arguments = shlex.split(text) or [""]
+    except ValueError as error:
+        raise UsageError(f"The script's command {text!r} cannot be read ({error}); check its quotes.") from error
+    if not file.endswith(".py"):
+        raise UsageError(
+            f"{SCRIPT}: must be followed by a Python file, not {file!r}; a launcher belongs into FLOBC_LAUNCHER."
+        )
+    return file, arguments
+
+
+def shipped_names() -> tuple[str, ...]:
+    """Return the names of the tasks that come with FLoBC."""
+    return (*IMAGE_TASKS, "synthetic")

@@ -1,0 +1,45 @@
+"""Find the study of a stored chain, and check that its blocks stay within what the sites consented to."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
+from flobc.chain.offchain_metadata import find_annotations
+from flobc.chain.readers import ChainReader
+from flobc.errors import DataError, VerificationError
+from flobc.protocol.roles.light_client import require_certified
+from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
+from flobc.study_proof.proof import StartedStudy, validate_configuration
+
+
+def find_study(reader: ChainReader, federation_id: bytes | None = None) -> StartedStudy | None:
+    """Return the study whose proof is stored with a chain, or None. **Raises** like ``read_study``."""
+    proof = reader.study_proof
+    return None if proof is None else read_study(proof, reader.genesis, reader.name, federation_id)
+
+
+def require_consented(study: StartedStudy, reader: ChainReader) -> None:
+    """Check that a study's chain did no more than the sites consented to (STUDY-11). **Raises** VerificationError."""
+    start = reader.begin()
+    height = start.height
+    try:
+        # If blocks were deleted, the state after them still has their plans, and all trainers that ever were members.
+        validate_trainers(study, (*start.core.trainers, *start.core.removed))
+        for configuration in filter(None, (item.header.next_configuration for item in start.reconfigurations)):
+            validate_configuration(study, configuration)
+        for height in range(reader.first, reader.height + 1):
+            block = require_certified(reader.light_client, reader.require_block(height), height)
+            validate_height(study, height)
+            validate_trainers(study, (item.trainer for item in block.body.decisions))
+            if block.header.next_configuration is not None:
+                validate_configuration(study, block.header.next_configuration)
+    except DataError as error:
+        raise VerificationError(height, "STUDY-11", f"{str(error).removesuffix('.')}.") from error
+
+
+def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotations:
+    """Return what the chain's study says about it, or else its directory ``path``. **Raises** like ``read_study``."""
+    if (study := find_study(reader)) is not None:
+        return build_annotations(study)
+    return NO_ANNOTATIONS if path is None else find_annotations(path)

@@ -1,0 +1,144 @@
+"""Starts a scoring process: loads its task, its shard and its engine.
+
+The service's own process never imports this module, and so loads no code for tasks, data or aggregation.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import logging
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
+from flobc.adapters.grpc import BlobClient
+from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.host.process_memory import (
+    RELEASE_S,
+    keep_freed_memory,
+    keep_freed_models,
+    release_freed_memory,
+)
+from flobc.learning.frameworks.pytorch.device import set_device
+from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.task_api.calls import assign_node
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.task_api.model_spec import build_step_coding
+from flobc.learning.task_api.task import Task
+from flobc.learning.task_api.trigger_results import TriggerResult
+from flobc.learning.task_api.triggers import Probe, build_probes, measure_triggers
+from flobc.learning.tasks.registry import get_agreed_task
+from flobc.learning.user_code.plugins import allow_rules, require_rules
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import PayloadReader
+from flobc.node.peer_fetching import FetchedModels, get_payload
+from flobc.node.validator_jobs import LocalScorer
+from flobc.node.warm_up import warm_up_validator
+from flobc.preparation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
+from flobc.preparation.genesis_builder import compute_first_model, validate_same_model
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.roles.optimizer_access import build_credential
+from flobc.runtime.service_logs import LoggedOutput, set_up_logging
+from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc_validator.reading_stores import open_reading_stores
+
+logger = logging.getLogger(__name__)
+
+CACHE_BYTES = 128 * 1024 * 1024
+
+
+@dataclass(frozen=True)
+class ScoringWorker:
+    """What a scoring process has loaded."""
+
+    engine: LearningEngine
+    scorer: LocalScorer
+    probes: Sequence[Probe]
+    find_nonfinite_value: Callable[[], str | None]
+    steps_per_model: int
+
+    def measure_triggers(self, model: bytes) -> list[TriggerResult]:
+        """Return what the validator's triggers do to the model with this digest."""
+        return measure_triggers(self.engine.task, self.engine.get_model(model), self.probes)
+
+
+def build_reader(settings: ValidatorSettings, genesis: Genesis) -> PayloadReader | None:
+    """Return the reader with which a worker decrypts updates, or None if they are open. **Raises** DataError."""
+    stores = open_reading_stores(settings, genesis)
+    return None if stores is None else PayloadReader(genesis, [load_key_file(settings.key)], stores=stores)
+
+
+def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker:
+    """Set up this process, and load its task and shard. **Raises** UsageError."""
+    threading.Thread(target=_release_memory_regularly, name="flobc-memory", daemon=True).start()
+    set_up_logging(settings.log_level)
+    sys.stdout = LoggedOutput(sys.stdout)
+    sys.stderr = LoggedOutput(sys.stderr, logging.WARNING)
+    keep_freed_memory()
+    keep_freed_models(4 * genesis.model.size)
+    try:
+        set_device(settings.device)
+        task = get_agreed_task(genesis.task, genesis.code)
+        allow_rules(settings.allow_rules.split(","))
+        require_rules(genesis.params)
+        prepare_worker()  # after the task has loaded its library
+        peers = find_validator_addresses(settings.validators)
+        client = None
+        if peers:
+            sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
+            client = BlobClient(peers, settings.build_tls(), sign=sign)
+        payloads = FilePayloads(settings.data / "payloads", flush=False)
+        engine = LearningEngine(
+            task,
+            genesis,
+            FetchedModels(FileModels(settings.data / "models"), client.get_model if client else None),
+            functools.partial(get_payload, payloads, client.get_payload if client else None),
+            CACHE_BYTES,
+            reader=build_reader(settings, genesis),
+            # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
+            steps=FileSteps(settings.data / "steps", flush=False),
+        )
+        shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
+        assign_node(task, "validator", settings.get_shard_assignment().index, settings.launcher)
+        validate_same_model(task, genesis)
+        _ensure_first_model(task, genesis, settings)
+        warm_up_validator(genesis)
+        worker = ScoringWorker(
+            engine,
+            LocalScorer(engine, shard),
+            build_probes(task, find_source(settings.data_sets, settings.seed), shard),
+            lambda: find_nonfinite_validation_value(task, settings.get_shard_assignment(), len(genesis.trainers)),
+            build_step_coding(genesis).steps_per_model,
+        )
+    except FlobcError as error:
+        raise UsageError(str(error)) from error
+    except Exception as error:  # a user's task may raise any exception
+        raise UsageError(f"A scoring process cannot start ({describe_origin(error)}).") from error
+    gc.freeze()  # the task's library is large and stays
+    return worker
+
+
+def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSettings) -> None:
+    """Compute the chain's first model if this validator lacks it, because in a study no validator is given one."""
+    models = FileModels(settings.data / "models")
+    if models.has(genesis.initial_model):
+        return
+    first = compute_first_model(task, genesis.model, settings.seed)
+    if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
+        models.put(genesis.initial_model, first)
+    else:
+        logger.warning(
+            "The task computes another first model here than the chain has, so this validator fetches it from the "
+            "others. If none has it, the chain cannot start; use the seed and the libraries of the chain's author."
+        )
+
+
+def _release_memory_regularly() -> None:
+    while True:
+        time.sleep(RELEASE_S)
+        release_freed_memory()
