@@ -129,7 +129,8 @@ def test_one_writer_at_a_time(tmp_path: Path) -> None:
         with pytest.raises(UsageError, match=f"process \\({os.getpid()}\\)"):
             lock_directory(tmp_path)
         code = (
-            "import sys; from pathlib import Path; from flobc.adapters.filesystem.directory_locks import lock_directory\n"
+            "import sys; from pathlib import Path\n"
+            "from flobc.adapters.filesystem.directory_locks import lock_directory\n"
             "lock_directory(Path(sys.argv[1]))"
         )
         done = subprocess.run([sys.executable, "-c", code, str(tmp_path)], capture_output=True, text=True, check=False)
