@@ -6,18 +6,15 @@ It needs the extra ``huggingface``, but downloads no model or data. The model ha
 million parameters) and random weights. Its texts are sequences of numbers.
 
 To use a real model, give its name or folder instead of ``build_gpt2``. Convert your texts to tokens with
-:func:`flobc.learning.frameworks.huggingface.tokenize`.
+``flobc.tokenize``.
 """
-
-from dataclasses import replace
 
 import numpy as np
 from peft import LoraConfig
 from torch import nn
 from transformers import GPT2Config, GPT2LMHeadModel
 
-from flobc import DataSource, Examples, Splits
-from flobc.learning.frameworks.huggingface import FINE_TUNING, build_hugging_face_task
+from flobc import DataSource, Examples, Splits, TrainSettings, build_hugging_face_task
 
 LENGTH = 16
 TOKENS = 500
@@ -37,7 +34,9 @@ def load_texts(source: DataSource) -> Splits:
 
 
 adapter = LoraConfig(r=8, lora_alpha=16, target_modules=["c_attn", "c_proj", "c_fc"], fan_in_fan_out=True)
-settings = replace(FINE_TUNING, learning_rate=1e-3)
+settings = TrainSettings(
+    optimizer="adamw", learning_rate=1e-3, weight_decay=0.01, batch_size=16, clip_norm=1.0, warmup_rounds=2
+)
 task = build_hugging_face_task(
     "gpt2-lora", build_gpt2, load_texts, adapter=adapter, settings=settings, metrics=["perplexity", "accuracy"]
 )

@@ -8,8 +8,7 @@ import numpy as np
 import timm
 from torch import nn
 
-from flobc import DataSource, Splits, TorchTask, TrainSettings
-from flobc.learning.tasks.image_classification import load_images
+from flobc import DataSource, Splits, TorchTask, TrainSettings, get_task
 
 
 def build_model() -> nn.Module:
@@ -19,7 +18,7 @@ def build_model() -> nn.Module:
 
 def load(source: DataSource) -> Splits:
     """Load 8,000 images for trainers, 256 for validators and 1,000 for the test."""
-    whole = load_images("fashion-mnist", source)
+    whole = get_task("fashion-mnist").load(source)
     rng = np.random.default_rng(0)
     parts = zip((whole.train, whole.validation, whole.test), (8_000, 256, 1_000), strict=True)
     return Splits(*(part[rng.permutation(len(part))[:size]] for part, size in parts))

@@ -21,9 +21,7 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from flobc.config.directories import get_data_directory
-from flobc.errors import DataError
-from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
+from flobc import DataError, DataSource, FlobcError, get_data_directory, get_task
 
 HOSPITALS = ("Hvidovre", "London", "Copenhagen", "Barcelona", "Munich", "Lyon")
 MEASUREMENTS = {
@@ -120,11 +118,12 @@ def write_texts() -> str:
 
 def write_images() -> str:
     """Write the first images of each class of Fashion-MNIST, and one more of each class to predict."""
-    images, labels = read_idx_bytes(require_image_set("fashion-mnist", get_data_directory()), "t10k")
+    test = get_task("fashion-mnist").load(DataSource(get_data_directory())).test
+    images = np.rint(255 * np.asarray(test.features)[:, 0]).astype(np.uint8)
     Path("new-images").mkdir(exist_ok=True)
     for label, name in enumerate(CLOTHES):
         Path("images", name).mkdir(parents=True, exist_ok=True)
-        *known, new = images[labels == label][: IMAGES_PER_CLASS + 1]
+        *known, new = images[test.labels == label][: IMAGES_PER_CLASS + 1]
         for number, pixels in enumerate(known):
             Image.fromarray(pixels).save(Path("images", name, f"{number}.png"))
         Image.fromarray(new).save(Path("new-images", f"{name}.png"))
@@ -188,7 +187,7 @@ def main() -> None:
     parser.add_argument("name", choices=writers)
     try:
         print(writers[parser.parse_args().name]())
-    except DataError as error:
+    except FlobcError as error:
         raise SystemExit(str(error)) from error
 
 

@@ -15,10 +15,12 @@ from flobc.version import __version__
 if TYPE_CHECKING:
     from flobc.api import run, simulate, verify
     from flobc.chain.verification import VerifyReport
+    from flobc.config.directories import get_data_directory
     from flobc.config.run_settings import RunSettings
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError, VersionError
     from flobc.learning.data.partitioning import split_three_ways
     from flobc.learning.data.party_files import read_examples
+    from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
     from flobc.learning.frameworks.pytorch.dataset_adapters import collect_examples
     from flobc.learning.frameworks.pytorch.objectives import Objective
     from flobc.learning.frameworks.pytorch.personalized_task import PersonalizedTask
@@ -27,27 +29,14 @@ if TYPE_CHECKING:
     from flobc.learning.frameworks.script.federate import federate
     from flobc.learning.privacy.secret_seed import get_public_seed
     from flobc.learning.task_api.capabilities import (
-        AdvisingTask,
-        BatchedTask,
         ChainMetricTask,
-        DataDependentTask,
-        ExplainedTask,
         ExportableTask,
-        FeedbackTask,
         GradientTask,
-        JudgingTask,
         LoopDeclaringTask,
         MeasuringTask,
-        NotingTask,
         Outcomes,
         PartitionedTask,
         PredictingTask,
-        ProcessTask,
-        RehearsingTask,
-        RoundTestingTask,
-        SegmentingTask,
-        SerialTask,
-        StateDeclaringTask,
         StatefulTask,
         SuggestingTask,
         Suggestions,
@@ -75,55 +64,44 @@ if TYPE_CHECKING:
     from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
     from flobc.research.attacks.search_space import SearchRange
     from flobc.research.experiments.attack_search.search import AttackSearchResult, search_attacks
+    from flobc.research.experiments.definition import load_experiment
     from flobc.research.experiments.rule_check import RuleCheck, check_rule
+    from flobc.research.experiments.runner import run_experiment
     from flobc.research.simulation.run_result import RunResult
     from flobc.research.simulation.simulate import SimulationResult
 
 __all__ = [
-    "AdvisingTask",
     "Attack",
     "AttackSearchResult",
     "AttackerKnowledge",
-    "BatchedTask",
     "ChainMetric",
     "ChainMetricTask",
-    "DataDependentTask",
     "DataError",
     "DataSource",
     "DatasetExamples",
     "Evaluation",
     "Examples",
-    "ExplainedTask",
     "ExportableTask",
     "FalseVotes",
-    "FeedbackTask",
     "FlobcError",
     "GradientTask",
-    "JudgingTask",
     "LoopDeclaringTask",
     "MeasuringTask",
     "ModelInfo",
-    "NotingTask",
     "Objective",
     "OmniscientAttack",
     "Outcomes",
     "PartitionedTask",
     "PersonalizedTask",
     "PredictingTask",
-    "ProcessTask",
-    "RehearsingTask",
-    "RoundTestingTask",
     "RoundView",
     "RuleCheck",
     "RunResult",
     "RunSettings",
     "Scored",
     "SearchRange",
-    "SegmentingTask",
-    "SerialTask",
     "SimulationResult",
     "Splits",
-    "StateDeclaringTask",
     "StatefulTask",
     "SuggestingTask",
     "Suggestions",
@@ -141,17 +119,22 @@ __all__ = [
     "VerifyReport",
     "VersionError",
     "__version__",
+    "build_hugging_face_task",
     "check_rule",
     "collect_examples",
     "federate",
     "freeze_statistics",
+    "get_data_directory",
     "get_public_seed",
     "get_task",
+    "load_experiment",
     "read_examples",
     "run",
+    "run_experiment",
     "search_attacks",
     "simulate",
     "split_three_ways",
+    "tokenize",
     "verify",
 ]
 

@@ -4,13 +4,11 @@ Each party has ``train.csv`` and ``validation.csv`` in its data folder, with the
 """
 
 import csv
-from dataclasses import replace
 from pathlib import Path
 
 from peft import LoraConfig
 
-from flobc import DataSource, Examples, Splits
-from flobc.learning.frameworks.huggingface import FINE_TUNING, build_hugging_face_task, tokenize
+from flobc import DataSource, Examples, Splits, TrainSettings, build_hugging_face_task, tokenize
 
 MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TEAMS = ("billing", "delivery", "login")
@@ -32,5 +30,7 @@ def load(source: DataSource) -> Splits:
 
 
 adapter = LoraConfig(task_type="SEQ_CLS", r=8, lora_alpha=16, target_modules=["query", "value"])
-settings = replace(FINE_TUNING, learning_rate=3e-3, batch_size=8, epochs=2, warmup_rounds=0)
+settings = TrainSettings(
+    optimizer="adamw", learning_rate=3e-3, weight_decay=0.01, batch_size=8, epochs=2, clip_norm=1.0, warmup_rounds=0
+)
 task = build_hugging_face_task("minilm-lora", MODEL, load, adapter=adapter, settings=settings, num_labels=len(TEAMS))

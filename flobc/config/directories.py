@@ -18,6 +18,11 @@ def get_data_home() -> Path:
 
 
 def get_data_directory() -> Path:
-    """Return the directory of the data sets: ``FLOBC_DATA_DIR``, or by default ``~/.local/share/flobc/data``."""
+    """Return the directory of the data sets: ``FLOBC_DATA_DIR``, or by default ``~/.local/share/flobc/data``.
+
+    Examples:
+        >>> from flobc import DataSource, get_data_directory
+        >>> source = DataSource(get_data_directory())  # for a task's load, after `flobc data fetch`
+    """
     chosen = os.environ.get("FLOBC_DATA_DIR", "")
     return expand_path(chosen) if chosen else get_data_home() / "data"

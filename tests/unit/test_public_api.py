@@ -2,6 +2,7 @@
 
 import doctest
 import inspect
+import pkgutil
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import flobc
+from flobc.cli.commands import init
 from flobc.errors import UsageError
 from flobc.learning.task_api.capabilities import CAPABILITIES
 
@@ -26,9 +28,11 @@ WITHOUT_ARGUMENTS = (
     "DataError",
     "VerificationError",
     "VersionError",
+    "get_data_directory",
 )
-"""Base classes, a type, an interface, errors, and the settings whose fields docs/reference/parameters.md lists."""
+"""Base classes, types, errors, a function without arguments, and the settings that parameters.md lists."""
 INTERFACES = [kind.__name__ for kind in CAPABILITIES]
+ABOUT_INTERNALS = ("docs/development", "docs/concepts/how-it-works.md", "docs/reference/api.md")
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -53,6 +57,38 @@ def test_every_argument_is_described(name: str) -> None:
 def test_the_reference_has_every_name() -> None:
     listed = re.findall(r"(?m)^::: [\w.]+\.(\w+)$", (ROOT / "docs" / "reference" / "api.md").read_text())
     assert sorted(listed) == sorted(NAMES)
+
+
+def find_internal_names(text: str) -> set[str]:
+    """Return the modules, imports and capabilities in code or prose that are not public."""
+    modules = "|".join(module.name for module in pkgutil.iter_modules(flobc.__path__))
+    names = re.findall(rf"(?<![\w./-])flobc\.({modules}|[A-Z][a-z]\w*|\w+(?=\())\b", text)
+    names += re.findall(r"(?:from|import) (flobc[._][\w.]+)", text)
+    for imported in re.findall(r"from flobc import (\([^)]*\)|[\w, ]+)", text):
+        names += re.findall(r"(\w+)(?: as \w+)?", imported)
+    names += [name for name in INTERFACES if name in text]
+    return set(names) - set(flobc.__all__)
+
+
+@pytest.mark.parametrize(
+    "text", ["from flobc.old import x", "from flobc import (\n run,\n node)", "see `flobc.node.seeds`", "`SerialTask`"]
+)
+def test_an_internal_name_is_found(text: str) -> None:
+    assert find_internal_names(text)
+
+
+def test_guides_examples_and_templates_use_only_public_names() -> None:
+    """A study's code is hashed, so its author cannot edit an import after a module has moved."""
+    patterns = ("README.md", "services/README.md", "charts/*/README.md", "docs/**/*.md", "examples/**/*")
+    texts = {
+        str(file.relative_to(ROOT)): file.read_text()
+        for pattern in patterns
+        for file in ROOT.glob(pattern)
+        if file.suffix in (".md", ".py", ".ipynb", ".yaml")
+    }
+    texts |= {name: text for name, text in vars(init).items() if name.isupper() and isinstance(text, str)}
+    found = {name: find_internal_names(text) for name, text in texts.items() if not name.startswith(ABOUT_INTERNALS)}
+    assert {name: internal for name, internal in found.items() if internal} == {}
 
 
 def test_invalid_name() -> None:

@@ -19,6 +19,8 @@ def check_rule(rule: str, kind: str, console: Console) -> None:
 
     RULE is module:object or file.py:object, with its arguments. Compare the fingerprint between the machines of all
     validators.
+
+    This command is provisional: a minor release may change it.
     """
     found = rule_check.check_rule(rule, kind)
     results = [(each, f"differs: {found.problems[each]}" if each in found.problems else "same") for each in found.tried]

@@ -53,6 +53,8 @@ def experiment(
     """Run an experiment with every seed, and write its report.
 
     NAME is an experiment that --list shows. `flobc docs experiments` lists every key of FILE.yaml.
+
+    This command is provisional: a minor release may change it.
     """
     require_extras("operator", "torch")
     from flobc.research.experiments.definition import list_experiments, load_experiment  # noqa: PLC0415

@@ -67,6 +67,8 @@ def search_attacks(
 
     The options of flobc run describe the chain. They replace the values in SCENARIO.yaml. See
     `flobc docs attack-search`.
+
+    This command is provisional: a minor release may change it.
     """
     require_extras("operator")
     from flobc.research.experiments.attack_search.findings import REPORT, show_damage  # noqa: PLC0415 - needs the extra

@@ -60,14 +60,29 @@ def build_hugging_face_task(
 ) -> TorchTask:
     """Return a task that trains a transformers model with the loss that the model computes itself.
 
-    ``model`` is an argument for ``from_pretrained``, or a function that builds a model. ``kind`` is the model's
-    purpose: ``SequenceClassification``, ``CausalLM``, ``TokenClassification``, ``ImageClassification`` and so on.
-    ``options`` are passed to ``from_pretrained``, for instance ``num_labels=5`` or ``id2label``. ``metrics`` are shown
-    for the test set, for instance ``["perplexity"]`` for a language model. ``tokenizer`` is as for ``TorchTask``.
+    The model is loaded when the task is first used. That needs the extra ``huggingface``, and **raises** UsageError if
+    the model cannot be loaded.
 
-    ``adapter`` is a peft configuration, such as ``LoraConfig``. With an adapter, only the adapter and the layers
-    that the checkpoint lacks are trained and sent. Digests make sure that all parties use the same base model. The
-    default ``settings`` are :data:`ADAPTER_TUNING` with an adapter, and :data:`FINE_TUNING` without.
+    Args:
+        name: The task's name.
+        model: A name or folder for ``from_pretrained``, or a function that builds a model.
+        load: Returns the data. Its features are the model's keyword arguments, as ``tokenize`` returns them.
+        kind: The model's purpose: ``SequenceClassification``, ``CausalLM``, ``TokenClassification``,
+            ``ImageClassification`` and so on.
+        adapter: A peft configuration, such as ``LoraConfig``. Then only the adapter and the layers that the checkpoint
+            lacks are trained and sent. Digests make sure that all parties use the same base model.
+        settings: The default is AdamW with batches of 16, weight decay 0.01 and gradients clipped to the norm 1. Its
+            learning rate is 0.001 with an adapter, and otherwise 0.00005 after two rounds of warm-up.
+        metrics: Shown for the test set, for instance ``["perplexity"]`` for a language model.
+        tokenizer: As for ``TorchTask``.
+        **options: Passed to ``from_pretrained``, for instance ``num_labels=5`` or ``id2label``.
+
+    Examples:
+        >>> from flobc import build_hugging_face_task, split_three_ways, tokenize
+        >>> def load(source):
+        ...     return split_three_ways(tokenize("bert-base-uncased", ["good", "bad"] * 50, [1, 0] * 50), 20, 20)
+        >>> build_hugging_face_task("reviews", "bert-base-uncased", load, num_labels=2).default_settings.optimizer
+        'adamw'
     """
     checkpoint = None if callable(model) else Checkpoint(str(model), kind, options)
 
@@ -186,13 +201,22 @@ def tokenize(
 ) -> Examples:
     """Convert texts to tokens. Each text is cut or padded to ``max_length`` tokens; a warning counts the cut ones.
 
-    ``tokenizer`` is a transformers tokenizer, or an argument for ``AutoTokenizer.from_pretrained``. If no ``labels``
-    are given, the tokens are also the labels, as language models require.
+    Args:
+        tokenizer: A transformers tokenizer, or a name or folder for ``AutoTokenizer.from_pretrained``.
+        texts: N strings, or N chats: lists of messages, or the objects of a chat file (`flobc docs chats`). Chats get
+            the tokenizer's template, only their answers are labels, and they are padded to the longest one.
+        labels: One for each text. By default the tokens are also the labels, as language models require.
+        max_length: The length of each example, in tokens.
 
-    ``texts`` may also be chats: lists of messages, or the objects of a chat file (`flobc docs chats`). They get the
-    tokenizer's template, only their answers are labels, and they are padded to the longest one.
+    **Shapes**: the features ``input_ids`` and ``attention_mask`` are (N, ``max_length``), and so are default labels.
 
-    **Shapes**: ``input_ids`` and ``attention_mask`` (N, ``max_length``).
+    **Raises** UsageError if the tokenizer cannot be loaded; DataError if a chat is malformed.
+
+    Examples:
+        >>> from flobc import tokenize
+        >>> examples = tokenize("bert-base-uncased", ["good", "bad"], [1, 0], max_length=8)  # doctest: +SKIP
+        >>> examples.features["input_ids"].shape  # doctest: +SKIP
+        (2, 8)
     """
     if isinstance(tokenizer, str | Path):
         tokenizer = load_tokenizer(str(tokenizer))

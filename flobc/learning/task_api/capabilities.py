@@ -3,6 +3,8 @@
 **Theory of operation.** A task has a capability if it has all members of its Protocol; it need not inherit from it.
 ``has_capability`` is the only way in which FLoBC asks for one. A task with only some of the members has a mistake,
 such as a misspelt method, so it is refused when it is loaded.
+
+Only the Protocols that ``flobc`` exports are public. The others connect our own tasks with our own engine.
 """
 
 from __future__ import annotations
@@ -390,7 +392,7 @@ def has_capability(task: object, kind: type[Capability]) -> TypeIs[Capability]:
     present = " and ".join(name for name in members if name not in missing)
     raise UsageError(
         f"The task {getattr(task, 'name', '')} has {present}, but lacks {' and '.join(missing)}; give it all members "
-        f"of flobc.{kind.__name__}, or none."
+        f"of {kind.__name__}, or none."
     )
 
 

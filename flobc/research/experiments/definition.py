@@ -230,9 +230,17 @@ def list_experiments() -> dict[str, Path]:
 
 
 def load_experiment(given: str) -> ExperimentFile:
-    """Load an experiment. ``given`` is the name of a shipped experiment or the path of a file.
+    """Load an experiment for ``run_experiment``. This function is provisional.
+
+    Args:
+        given: The name of a shipped experiment, or the path of a YAML file.
 
     **Raises** UsageError for an unknown name or an invalid file, DataError if the file cannot be read.
+
+    Examples:
+        >>> from flobc import load_experiment
+        >>> load_experiment("byzantine").name
+        'byzantine'
     """
     if given.endswith((_SUFFIX, ".yml")) or "/" in given:
         path = Path(given)

@@ -57,15 +57,30 @@ def run_experiment(
 ) -> ExperimentSummary:
     """Run all trials that have no result in ``directory`` yet, then write a report about all trials.
 
-    Without ``executor``, the trials run on this machine. With one, each trial is a picklable call that returns its
-    result, so only the caller needs ``directory``. The caller also shuts the executor down. If ``options`` name no data
-    directory, each machine uses its own default.
-
     A trial that fails is listed in the summary, and the others continue. An interrupt loses only the trials in
     progress. The same call continues with the missing trials.
 
+    This function is provisional.
+
+    Args:
+        experiment_file: The result of ``load_experiment``.
+        directory: The folder for the results and the report.
+        options: Used by the command line. By default all trials run, and each machine uses its own data directory.
+        executor: Runs the trials; by default they run on this machine. Each trial is a picklable call that returns its
+            result, so only the caller needs ``directory``. The caller also shuts the executor down.
+        observer: Used by the command line to show progress.
+
+    Returns:
+        A summary with the number of ``trials``, and how many of them are ``missing``.
+
     **Raises** UsageError if a simulation is invalid, ``directory`` contains other files, or a worker has another
     FLoBC version. Without an executor, **raises** DataError if a data set is missing.
+
+    Examples:
+        >>> from pathlib import Path
+        >>> from flobc import load_experiment, run_experiment
+        >>> run_experiment(load_experiment("byzantine"), Path("out")).missing  # doctest: +SKIP
+        0
     """
     options = options or RunOptions()
     observer = observer or TrialObserver()

@@ -19,15 +19,14 @@ def extend(*members: str) -> SimpleNamespace:
 
 
 @pytest.mark.parametrize("kind", CAPABILITIES, ids=lambda kind: kind.__name__)
-def test_each_capability_is_exported_and_found_by_its_members(kind: type) -> None:
-    assert getattr(flobc, kind.__name__) is kind
+def test_each_capability_is_found_by_its_members(kind: type) -> None:
     assert [each for each in CAPABILITIES if has_capability(extend(*CAPABILITIES[kind]), each)] == [kind]
 
 
 @pytest.mark.parametrize(("kind", "missing"), HALVES)
 def test_invalid_half_of_a_capability(kind: type, missing: str, tmp_path: Path) -> None:
     task = extend(*(name for name in CAPABILITIES[kind] if name != missing))
-    with pytest.raises(UsageError, match=f"lacks {missing}; give it all members of flobc.{kind.__name__}"):
+    with pytest.raises(UsageError, match=f"lacks {missing}; give it all members of {kind.__name__}"):
         flobc.run(task=task, directory=tmp_path / "run")
     assert not (tmp_path / "run").exists()
 
@@ -53,3 +52,9 @@ def test_asking_computes_no_property() -> None:
             raise AssertionError("this may load data")
 
     assert has_capability(Lazy(), NotingTask)
+
+
+def test_ten_capabilities_are_public() -> None:
+    names = "ChainMetric Exportable Gradient LoopDeclaring Measuring Partitioned Predicting Stateful Suggesting Trigger"
+    exported = {kind.__name__ for kind in CAPABILITIES if getattr(flobc, kind.__name__, None) is kind}
+    assert exported == {f"{name}Task" for name in names.split()}

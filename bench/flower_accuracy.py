@@ -5,7 +5,7 @@ because starting a process for each client takes longer than training these smal
 start from the same model. Afterwards, both last models are evaluated in the same way: by the ServerApp's central
 evaluation, or by all clients.
 
-Usage: python compare.py APP [--seeds 8] [--clients 4] [--run-config "key=value ..."]
+Usage: python bench/flower_accuracy.py APP [--seeds 8] [--clients 4] [--run-config "key=value ..."]
 """
 
 from __future__ import annotations
