@@ -28,6 +28,7 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.update_protection import get_protection
 
 Floats = npt.NDArray[np.float64]
 
@@ -85,7 +86,7 @@ class Statement:
 def find_obstacle(params: ChainParams) -> str | None:
     """Return why a chain with these params has no contribution statement, or None if it has one."""
     mode = params.scoring.mode
-    if params.secure_aggregation:
+    if not get_protection(params).validators_read_updates:
         return "This chain has no contribution statement, because secure aggregation hides what each update did."
     if mode == "joint":
         return None

@@ -22,6 +22,7 @@ from flobc.protocol.trust import (
     find_weight_limit,
     get_agreed_sizes,
 )
+from flobc.protocol.update_protection import get_protection
 
 
 class Influence(NamedTuple):
@@ -94,7 +95,7 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
     """Return the influence of one trainer and of a third of them as a clause, or why no bound holds."""
     if not trainers:
         return "not known without trainers"
-    if params.secure_aggregation:
+    if not get_protection(params).validators_read_updates:
         return "no limit, because nobody can check the weight or the length of a masked update"
     if params.aggregation.rule != "weighted_mean":
         return "not known, because the aggregation rule changes the weights"

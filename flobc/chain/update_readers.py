@@ -9,12 +9,13 @@ from flobc.protocol.blocks import Reconfigurations
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_quorum
+from flobc.protocol.update_protection import get_protection
 
 
 def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) -> str:
     """Return who could read the updates of a chain at any time in its life."""
     params = genesis.params
-    if not params.secure_aggregation:
+    if get_protection(params).validators_read_updates:
         return "encrypted; each validator could read each one" if params.payloads == "encrypted" else "public"
     if genesis.salt == SEEDED_SALT:
         return "masked, and not scored; but the masks follow from a run's seed, so anyone can remove them"

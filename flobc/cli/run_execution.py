@@ -49,6 +49,7 @@ from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
+from flobc.protocol.update_protection import get_protection
 from flobc.research.attacks.registry import build_attacks
 from flobc.research.simulation.run_result import Row, RunResult
 from flobc.research.simulation.runner import run_chain
@@ -156,7 +157,7 @@ def list_warnings(result: RunResult) -> list[str]:
             *list_sentences(result.list_notices(), Annotations(result.names, sites=result.site_nodes)),
             *result.advice,
         ]
-    if result.state.params.secure_aggregation:
+    if not get_protection(result.state.params).validators_read_updates:
         return [
             "The model took no step, because each sum of masked updates made it worse or could not be unmasked. Try a "
             "lower --learning-rate. If a trainer sends garbage, the chain cannot tell which one it is."
@@ -227,7 +228,7 @@ def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
 def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:
     """Return who can read the updates, and whether noise hides single examples in them."""
     readers = "updates are public"
-    if settings.params.payloads == "encrypted" or settings.params.secure_aggregation:
+    if get_protection(settings.params).is_confidential:
         readers = "keys follow from the seed, so anyone with the files can read updates"
     if "epsilon" not in summary:
         return f"{readers}; no differential privacy"

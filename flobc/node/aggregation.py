@@ -23,7 +23,7 @@ from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Vector
-from flobc.node.masked_updates import apply_masked_sum, build_masked_coding, validate_lengths
+from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_lengths
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.round_results import (
     WeightedUpdate,
@@ -139,7 +139,7 @@ class UpdateEngine:
         self.steps = build_step_coding(genesis)
         self.layout = self.steps.layout
         self._coding = (self.layout, self.steps.codec, genesis.model.chunk_size)
-        self._masked = build_masked_coding(genesis) if genesis.params.secure_aggregation else None
+        self._masked = find_masked_coding(genesis)
 
     def read(self, payload: Payload, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the chunks of a payload as its trainer encoded them; see ``PayloadReader.read``."""

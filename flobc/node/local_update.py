@@ -22,7 +22,7 @@ from flobc.learning.task_api.capabilities import FeedbackTask, PartitionedTask, 
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.learning.task_api.unread_settings import requiring_reads
-from flobc.node.masked_updates import build_masked_coding
+from flobc.node.masked_updates import find_masked_coding
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
 from flobc.numerics.codecs.quantization import EncoderInput, encode_floats
 from flobc.numerics.flat_vectors import NO_MODEL, NOTHING, BaseModel
@@ -49,7 +49,7 @@ class UpdateCoding:
         self.codec = steps.codec
         self.chunk_size = genesis.model.chunk_size
         self.is_open = genesis.params.payloads == "open"
-        self.masked = build_masked_coding(genesis) if genesis.params.secure_aggregation else None
+        self.masked = find_masked_coding(genesis)
         self.mechanism = find_mechanism(genesis)
 
 

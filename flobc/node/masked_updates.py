@@ -26,6 +26,7 @@ from flobc.protocol.masking import (
     mask_peaks,
 )
 from flobc.protocol.messages import MaskedFields
+from flobc.protocol.update_protection import MASKED, get_protection
 
 
 class MaskedUpdate(NamedTuple):
@@ -39,6 +40,11 @@ class MaskedUpdate(NamedTuple):
 def build_masked_coding(genesis: Genesis) -> MaskedCoding:
     """Return how a chain's masked updates are laid out."""
     return MaskedCoding(build_layout(genesis.model), genesis.model.chunk_size, list_segment_ends(genesis.model))
+
+
+def find_masked_coding(genesis: Genesis) -> MaskedCoding | None:
+    """Return how a chain's masked updates are laid out, or None if its updates have no masks."""
+    return build_masked_coding(genesis) if get_protection(genesis.params) is MASKED else None
 
 
 def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold: int) -> MaskedUpdate:

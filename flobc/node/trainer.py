@@ -52,6 +52,7 @@ from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
+from flobc.protocol.update_protection import get_protection
 
 logger = logging.getLogger(__name__)
 
@@ -193,7 +194,7 @@ class TrainerNode:
         self._starting = starting
         self._role = rules.TrainerRole(member.identity.public_key, member.join)
         self._masking: Identity | None = None
-        if self._state.params.secure_aggregation:
+        if self._state.core.cohort is not None:
             self._masking = derive_masking_key(member.identity, environment.entropy)
             examples = member.maker.count_examples(len(member.shard))
             self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
@@ -323,7 +324,7 @@ class TrainerNode:
             duty.model,
             start,
             member.shard,
-            replace(settings, first_round=2) if state.params.secure_aggregation else settings,  # MASK-4
+            replace(settings, first_round=get_protection(state.params).first_training_round),
             seed,
             encodes=True,
             load_residual=self._load_residual,

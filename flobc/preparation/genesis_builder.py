@@ -37,16 +37,14 @@ from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
 from flobc.protocol.chain_metric import validate_metric
 from flobc.protocol.consensus.trainer_sampling import count_sample
-from flobc.protocol.genesis import (
-    Genesis,
-    ModelSpec,
-    TensorSpec,
-    validate_agreements,
-    validate_codec,
-    validate_secure_aggregation,
-)
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_agreements, validate_codec
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
+from flobc.protocol.update_protection import (
+    MASKED,
+    get_protection,
+    validate_protection,
+)
 from flobc.protocol.versions import PROTOCOL_VERSION
 
 FEWEST_HIDING = 3
@@ -185,7 +183,7 @@ def build_genesis(
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     validate_agreements(params, "genesis")
     members = tuple(sorted(validators))
-    validate_secure_aggregation(params, len(members) or None)  # a proposal has none yet
+    validate_protection(params, len(members) or None)  # a proposal has none yet
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     metric = get_chain_metric(task)  # while a script still runs; the next two lines may stop it
     rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
@@ -245,7 +243,8 @@ def _warn_of_embeddings(names: Sequence[str]) -> None:
 
 
 def _choose_salt(settings: ResolvedSettings, validators: Sequence[bytes]) -> bytes:
-    if settings.params.secure_aggregation and derive_identity(settings.seed, "validator", 0).public_key in validators:
+    is_masked = get_protection(settings.params) is MASKED
+    if is_masked and derive_identity(settings.seed, "validator", 0).public_key in validators:
         return SEEDED_SALT
     return hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest()
 

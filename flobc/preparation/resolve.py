@@ -56,7 +56,7 @@ from flobc.preparation import privacy_defaults
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import ModelSpec, validate_secure_aggregation
+from flobc.protocol.genesis import ModelSpec
 from flobc.protocol.params import (
     AUTO,
     COORDINATE_RULES,
@@ -66,6 +66,7 @@ from flobc.protocol.params import (
     ChainParams,
     get_sizes,
 )
+from flobc.protocol.update_protection import validate_protection
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_count
 
@@ -168,7 +169,7 @@ def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Pu
     if _has_end(purpose, asked):  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
-    validate_secure_aggregation(settings.params)
+    validate_protection(settings.params)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
         settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
     return settings

@@ -17,23 +17,23 @@ from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
 from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
-from flobc.protocol.parameter_fields import PPM, validate_parameters
+from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import (
     AUTO,
     COORDINATE_RULES,
     MAX_AGREED_SIZES,
     MAX_JOINT_TRAINERS,
     MAX_KNOWN_TO_DIFFER,
-    MAX_MASKING_TRAINERS,
-    MAX_MASKING_VALIDATORS,
-    MIN_MASKED_UPDATES,
+    MAX_VALIDATORS,
     ChainParams,
 )
 from flobc.protocol.sync_schemes import get_scheme
+from flobc.protocol.update_protection import (
+    get_protection,
+    validate_protection,
+)
 from flobc.protocol.versions import has_other_version, is_current, is_readable, require_current
 
-MAX_VALIDATORS = 1000
-"""Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
 
@@ -187,7 +187,7 @@ def validate_genesis(genesis: Genesis) -> None:
     """
     require_current(genesis.version, "The genesis")
     _validate_model_and_members(genesis)
-    validate_secure_aggregation(genesis.params, len(genesis.validators))
+    validate_protection(genesis.params, len(genesis.validators))
     validate_admission(genesis.params, len(genesis.trainers))
     validate_parameters(genesis.params)
     validate_codec(genesis.params)
@@ -234,50 +234,6 @@ def validate_agreements(params: ChainParams, where: str) -> None:
     validate_keys("trainers with sizes", [item.trainer for item in sizes], where)
     if not all(item.examples for item in sizes):
         raise UsageError(f"The {where} has an agreed size of 0; leave that trainer's size out.")
-
-
-def validate_secure_aggregation(params: ChainParams, validators: int | None = None) -> None:
-    """Check that nothing in a chain with secure aggregation needs single updates, or weakens its masks (MASK-1).
-
-    ``validators`` is their number, if it is known. **Raises** UsageError.
-    """
-    if not params.secure_aggregation:
-        return
-    sync = params.sync
-    unread = "because nobody can read a single update"
-    one_base = "because masks cancel only among all updates from one model"
-    requirements = (
-        (params.scoring.mode == "none", "--scoring none", unread),
-        (params.trust.policy == "none", "--trust none", unread),
-        (params.aggregation.rule == "weighted_mean", "--aggregator weighted_mean", unread),
-        (not params.aggregation.norm_factor_ppm, "--norm-factor 0%", unread),
-        (params.codec == "int16", "--codec int16", "because masks need 16 bits for every weight"),
-        (params.payloads == "open", "--no-encryption", "because auditors must add up the masked updates"),
-        (params.weights.max_weight_ppm == PPM, "--max-weight 100%", "because trainers apply their weights themselves"),
-        (sync.scheme == "bsp", "--sync bsp", one_base),
-        (not sync.late_at_full_weight, "--no-late-at-full-weight", one_base),
-        (sync.participation_ppm == PPM, "--participation 100%", "because sums of changing samples reveal updates"),
-        (params.admission.mode != "open", "an --admission other than open", "because one party could fill a sum"),
-        (
-            sync.min_updates >= MIN_MASKED_UPDATES,
-            f"--min-updates of at least {MIN_MASKED_UPDATES}",
-            "because a sum of two shows each trainer the other's update",
-        ),
-        (
-            params.admission.max_trainers <= MAX_MASKING_TRAINERS,
-            f"at most {MAX_MASKING_TRAINERS} trainers (--trainers, --max-trainers)",
-            "because each has a mask with every other one",
-        ),
-        (validators is None or validators >= 2, "at least 2 validators", "because a single one could remove all masks"),
-        (
-            validators is None or validators <= MAX_MASKING_VALIDATORS,
-            f"at most {MAX_MASKING_VALIDATORS} validators",
-            "because each gets a share of every mask",
-        ),
-    )
-    for holds, needed, reason in requirements:
-        if not holds:
-            raise UsageError(f"Secure aggregation needs {needed}, {reason}.")
 
 
 def validate_codec(params: ChainParams) -> None:
@@ -390,4 +346,4 @@ def _validate_key(role: str, key: bytes, where: str) -> None:
 
 def has_scores(genesis: Genesis) -> bool:
     """Return whether a chain's votes and decisions have real scores. Those of masked updates are placeholders."""
-    return not genesis.params.secure_aggregation
+    return get_protection(genesis.params).validators_read_updates

@@ -49,6 +49,8 @@ A batch of this size, with a header for every vote, takes about half of the larg
 """
 MIN_MASKED_UPDATES = 3
 """Fewest updates in a sum of secure aggregation. From a sum of two, each trainer would get the other's update."""
+MAX_VALIDATORS = 1000
+"""Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
 MAX_MASKING_TRAINERS = 64
 """Most trainers with secure aggregation. A validator's shares take 32 bytes for each pair, in one record (WIRE-11)."""
 MAX_MASKING_VALIDATORS = 32

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from flobc.learning.task_api.model_spec import build_step_coding
-from flobc.node.masked_updates import build_masked_coding
+from flobc.node.masked_updates import find_masked_coding
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import count_keys_bytes
 from flobc.protocol.secret_sharing import SCALAR_BYTES
@@ -34,7 +34,7 @@ def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
     """
     step_bytes = build_step_coding(genesis).size_bytes
     update_bytes = step_bytes + (count_keys_bytes(validators) if genesis.params.payloads == "encrypted" else 0)
-    if genesis.params.secure_aggregation:
-        update_bytes = sum(build_masked_coding(genesis).chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
+    if (masked := find_masked_coding(genesis)) is not None:
+        update_bytes = sum(masked.chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
     bits = 8 * (update_bytes + step_bytes) / genesis.model.size
     return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits, 4))

@@ -15,9 +15,14 @@ from flobc.learning.user_code.importing import compute_listing_digest
 from flobc.learning.user_code.plugins import list_plugin_rules
 from flobc.learning.user_code.task_code import PROJECT
 from flobc.learning.user_code.task_names import SCRIPT, shipped_names, split_flower_name, split_script_name
-from flobc.protocol.genesis import validate_genesis, validate_secure_aggregation
+from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import is_trust_by_evidence, omit_agreements, set_sizes
+from flobc.protocol.update_protection import (
+    MASKED,
+    get_protection,
+    validate_protection,
+)
 from flobc.protocol.versions import is_current
 from flobc.study_proof.documents import require, validate_names, validate_text
 from flobc.study_proof.federation import FederationFile, FederationVersion
@@ -166,10 +171,10 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
     trainers = tuple(sorted(invited.values()))
     validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=_ANY_VALIDATORS))
-    require(proposal.rounds or not params.secure_aggregation, "the study has secure aggregation, but no rounds")
+    require(proposal.rounds or get_protection(params) is not MASKED, "the study has secure aggregation, but no rounds")
     # Any number of validators between these two may start the study.
     for validators in (proposal.min_validators, len(proposal.trainers)):
-        validate_secure_aggregation(params, validators)
+        validate_protection(params, validators)
     training = decode_train_settings(genesis.training)
     is_one_step = (training.optimizer, training.steps) == ("sgd", 1)
     require(is_one_step or not params.privacy.noise, "a study with differential privacy takes one step of sgd a round")

@@ -14,7 +14,7 @@ from typing import Any
 from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, TIMEOUT_S, Cluster, in_our_words
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
-from flobc.protocol.genesis import MAX_VALIDATORS
+from flobc.protocol.params import MAX_VALIDATORS
 
 _PARTY = "flobc/party"
 

@@ -32,7 +32,8 @@ from flobc.ops.local.reconfiguration import set_validators
 from flobc.ops.local.system import INVITATION, Say, save_names, start_node
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
-from flobc.protocol.genesis import MAX_VALIDATORS, get_chain_id
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.params import MAX_VALIDATORS
 from flobc.runtime.run_file import find_run_file
 from flobc.text.formatting import show_count
 

@@ -32,7 +32,6 @@ from flobc.protocol.genesis import (
     validate_agreements,
     validate_codec,
     validate_keys,
-    validate_secure_aggregation,
     validate_validators,
 )
 from flobc.protocol.messages import Approve
@@ -40,6 +39,9 @@ from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import get_oldest_base
 from flobc.protocol.trust_policies import carry
+from flobc.protocol.update_protection import (
+    validate_protection_change,
+)
 
 MAX_WAITING_BLOCKS = 16
 """A confirmed plan waits at most this many blocks for updates that the incoming validators cannot read."""
@@ -87,9 +89,7 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
             "The plan keeps so many convicted validators, whose votes do not count, that the others are not a quorum; "
             "remove them, or add validators."
         )
-    if params.secure_aggregation and params.sync.min_updates < state.params.sync.min_updates:
-        raise UsageError("Trainers rely on the number of updates in each sum, so no plan can lower --min-updates.")
-    validate_secure_aggregation(params, len(plan.configuration.validators))
+    validate_protection_change(state.params, params, len(plan.configuration.validators))
     validate_admission(params, len(trainers))
     validate_parameters(params)
     validate_codec(params)

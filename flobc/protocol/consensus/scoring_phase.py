@@ -140,7 +140,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     passes = (*scoring.body.passes, done)
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
-    if state.params.secure_aggregation:
+    if state.core.cohort is not None:
         is_refused = is_masked_step_refused(state, done, recent, is_regression=is_refused)
     if is_refused and state.core.backoff < MAX_PASSES:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
@@ -158,7 +158,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     elif not has_risen(state.params.scoring, done.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
     final = replace(scoring, body=body, current=done)
-    core = end_masked_round(state.core, done) if state.params.secure_aggregation else state.core
+    core = end_masked_round(state.core, done) if state.core.cohort is not None else state.core
     return replace(state, core=replace(core, recent_losses=recent), scoring=final), True
 
 

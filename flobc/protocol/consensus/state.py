@@ -61,6 +61,7 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import RoundView, get_scheme, is_base_allowed
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis
+from flobc.protocol.update_protection import MASKED, get_protection
 
 MAX_UPDATES = 2**32 - 1
 """Largest number of updates of one trainer that the state can hold."""
@@ -532,7 +533,7 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         norm_bounds={0: genesis.params.aggregation.norm_cap},
         recipients={0: genesis.validators},
         samples=draw_next_sample(genesis.params, trainers, {}, 0, chain),
-        cohort=build_first_cohort(genesis.model) if genesis.params.secure_aggregation else None,
+        cohort=build_first_cohort(genesis.model) if get_protection(genesis.params) is MASKED else None,
     )
     header = Header(
         chain=chain,

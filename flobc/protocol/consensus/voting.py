@@ -26,12 +26,11 @@ from flobc.protocol.consensus.state import (
     is_in_window,
 )
 from flobc.protocol.consensus.trainer_sampling import is_in_sample
-from flobc.protocol.genesis import MAX_VALIDATORS, SCORE_ONE, Genesis
+from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
-from flobc.protocol.parameter_fields import count_keys_bytes
-from flobc.protocol.params import MAX_MASKING_TRAINERS, MAX_MASKING_VALIDATORS, ChainParams
-from flobc.protocol.secret_sharing import SCALAR_BYTES
+from flobc.protocol.params import MAX_MASKING_VALIDATORS, ChainParams
 from flobc.protocol.sync_schemes import is_k_allowed
+from flobc.protocol.update_protection import get_protection
 
 MAX_CHUNK_EXTRA_BYTES = 8
 """What a chunk can need beyond the bytes of its coordinates, because its last block is short."""
@@ -39,22 +38,16 @@ MAX_CHUNK_EXTRA_BYTES = 8
 
 def count_payload_chunks(genesis: Genesis) -> int:
     """Return how many chunks the payload of each update has (ROUND-2, PRIV-1, MASK-7)."""
-    return genesis.model.num_chunks + bool(_count_box_bytes(genesis.params))
-
-
-def _count_box_bytes(params: ChainParams) -> int:
-    """Return the largest size of the chunk with the validators' boxes, or 0 if payloads have none."""
-    if params.secure_aggregation:
-        return SCALAR_BYTES * MAX_MASKING_TRAINERS * MAX_MASKING_VALIDATORS
-    # While a plan replaces all validators, an update has boxes for the old and the new ones.
-    return count_keys_bytes(2 * MAX_VALIDATORS) if params.payloads == "encrypted" else 0
+    box_chunks = 1 if get_protection(genesis.params).max_box_bytes else 0
+    return genesis.model.num_chunks + box_chunks
 
 
 def count_payload_bytes(genesis: Genesis) -> int:
     """Return the size of the largest possible payload (ROUND-2, PRIV-1)."""
     trained = genesis.model.count("train")
     numbers_bytes = count_trained_bytes(genesis.params, trained) + 4 * (genesis.model.size - trained)
-    return numbers_bytes + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + _count_box_bytes(genesis.params)
+    box_bytes = get_protection(genesis.params).max_box_bytes
+    return numbers_bytes + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + box_bytes
 
 
 def count_trained_bytes(params: ChainParams, trained: int) -> int:

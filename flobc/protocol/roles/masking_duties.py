@@ -38,7 +38,7 @@ class MaskingRole:
 def find_announcement(state: ChainState, member: bytes, masking_key: bytes, examples: int = 0) -> MaskingKey | None:
     """Return the unsigned record that announces a process's masking key, or None if the chain needs none (MASK-2)."""
     record = MaskingKey(state.chain, member, state.height, masking_key, examples)
-    return record if state.params.secure_aggregation and is_new_key(state, record) else None
+    return record if state.core.cohort is not None and is_new_key(state, record) else None
 
 
 def may_mask(state: ChainState, trainer: bytes, masking_key: bytes) -> bool:

@@ -87,7 +87,7 @@ def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
     the trainer waits, because the ledger has lost its data and is still catching up (ROUND-2).
     """
     entry = state.core.trainers.get(role.key)
-    if entry is None or (state.params.secure_aggregation and not may_mask(state, role.key, role.masking_key)):
+    if entry is None or (state.core.cohort is not None and not may_mask(state, role.key, role.masking_key)):
         # A newcomer announces its key at once, because the block that shows its admission may need this key.
         announcement = find_announcement(state, role.key, role.masking_key, role.examples)
         return tuple(Publish(item) for item in (role.join if entry is None else None, announcement) if item is not None)

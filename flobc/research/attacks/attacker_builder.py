@@ -72,7 +72,7 @@ class _AttackingMaker(UpdateMaker):
         try:
             return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
         except PayloadFault:  # an honest trainer would publish nothing, but validators must also reject garbage
-            if coding.genesis.params.secure_aggregation:  # any bytes are valid masked numbers, so garbage is noise
+            if coding.masked is not None:  # any bytes are valid masked numbers, so garbage is noise
                 noise = np.random.default_rng(training.seed).normal(0, _GARBAGE, len(base)).astype(np.float32)
                 return make_update(coding, base, noise, None, None, candidate=None)
             bounds = chunk_bounds(coding.layout.size, coding.chunk_size)

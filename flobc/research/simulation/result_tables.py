@@ -183,7 +183,7 @@ def explain_stop(state: ChainState) -> str:
             f"validators assessed the round's model, but {quorum} must and then continue; start the missing validators."
         )
     voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
-    if len(voters) >= quorum and state.params.secure_aggregation:
+    if len(voters) >= quorum and state.core.cohort is not None:
         return (
             f"The chain stopped at height {state.height}: secure aggregation needs the updates of "
             f"{state.params.sync.min_updates} trainers, but has {state.round_view.decided_updates}; start others."

@@ -15,6 +15,7 @@ from flobc.protocol.blocks import Reason
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import PICO
+from flobc.protocol.update_protection import MASKED, get_protection
 from flobc.text.formatting import show_count
 
 _MODELS = {
@@ -194,7 +195,9 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
         how += f"{training.schedule} schedule{batches}"
     return [
         f"In a round, each site trained for {length} ({how}).",
-        _MASKING.format(params.sync.min_updates) if params.secure_aggregation else _SCORINGS[params.scoring.mode],
+        _MASKING.format(params.sync.min_updates)
+        if get_protection(params) is MASKED
+        else _SCORINGS[params.scoring.mode],
         f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
         "each round.",
         privacy,

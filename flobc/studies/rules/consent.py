@@ -23,6 +23,7 @@ from flobc.protocol.encoding import U16, U32, U64, Digest, Key, tagged
 from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
+from flobc.protocol.update_protection import get_protection
 from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_readable, is_unknown
 from flobc.studies.rules.board import Board, BoardStudy
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
@@ -201,7 +202,7 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
         return f"the site has already taken part in a study {study.proposal.name}"
     if _get_name(state, study) not in study.proposal.trainers:
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but a report has no noise"
-    if dataset.require_secure_aggregation and not study.proposal.genesis.params.secure_aggregation:
+    if dataset.require_secure_aggregation and get_protection(study.proposal.genesis.params).validators_read_updates:
         return f"{name} is only for studies with --secure-aggregation"
     budget = compute_trainer_budget(study)
     if budget is None:

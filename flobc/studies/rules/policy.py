@@ -16,6 +16,7 @@ from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.protocol.params import PICO, PrivacyParams
+from flobc.protocol.update_protection import get_protection
 from flobc.studies.rules.allowed_hosts import ALLOWED_HOST
 from flobc.study_proof.proposals import ProposedStudy
 
@@ -66,7 +67,7 @@ class Rule(FileModel):
         training = decode_train_settings(proposal.genesis.training)
         reads_all = bool(params.privacy.noise or training.epochs)
         return (
-            (params.payloads == "encrypted" or params.secure_aggregation)
+            get_protection(params).is_confidential
             and not proposal.keep_updates
             and params.aggregation.rule == MEAN
             # With one huge size, a site would control the model, and the public models would reveal its updates.

@@ -27,8 +27,10 @@ from flobc.learning.user_code.task_names import SCRIPT
 from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
+from flobc.protocol.genesis import has_scores
 from flobc.protocol.params import PICO, ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
+from flobc.protocol.update_protection import MASKED, get_protection
 from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import compute_trainer_budget
@@ -414,7 +416,7 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
     proposal = review.study.proposal
     params = proposal.genesis.params
-    if params.secure_aggregation:
+    if get_protection(params) is MASKED:
         count = len(_list_validators(review))
         possible = [count] if review.view.chain else range(proposal.min_validators, len(proposal.trainers) + 1)
         yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible)}"
@@ -422,7 +424,7 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     else:
         is_encrypted = params.payloads == "encrypted"
         yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
-    published = "metrics" if params.secure_aggregation else "scores"
+    published = "scores" if has_scores(proposal.genesis) else "metrics"
     yield f"{published} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
     yield "models go to", "the sites that take part, and whomever they pass them on to"
 
@@ -451,13 +453,13 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     proposal = review.study.proposal
     if (rule := proposal.genesis.params.aggregation.rule) != MEAN:
         yield f"the rule {rule} may make a step from fewer sites than the minimum, so models may reveal single updates"
-    if proposal.genesis.params.secure_aggregation:
+    if not has_scores(proposal.genesis):
         yield "no update is scored, so a site with a mistake keeps its weight, and one site can stop all progress"
         if proposal.min_sites < len(proposal.trainers):
             yield "if a site misses a round, the sums before and after it differ by about its update; see --min-sites"
     if proposal.keep_updates:
         size_bytes = count_update_bytes(proposal)
-        kept = "masked updates" if proposal.genesis.params.secure_aggregation else "updates"
+        kept = "masked updates" if get_protection(proposal.genesis.params) is MASKED else "updates"
         yield f"each validator keeps all {kept} ({show_size(size_bytes)}), and can give them to an auditor"
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"

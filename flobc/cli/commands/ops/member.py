@@ -35,6 +35,7 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Forget, Grant, Request, sign
+from flobc.protocol.update_protection import MASKED, PUBLIC, get_protection
 from flobc.runtime.settings import find_tls, split_addresses
 from flobc.text.formatting import show_count
 
@@ -116,9 +117,9 @@ def forget(
     """Make updates unreadable, also in all copies."""
     if trainer is None and before is None and not key_files:
         raise UsageError("Say what to forget: --trainer KEY for one trainer's updates, or --before HEIGHT for all.")
-    if chain.genesis.params.secure_aggregation:
+    if get_protection(chain.genesis.params) is MASKED:
         raise UsageError("The updates of this chain are masked, so no validator keeps a key that it could forget.")
-    if chain.genesis.params.payloads == "open":
+    if get_protection(chain.genesis.params) is PUBLIC:
         raise UsageError("The updates of this chain are not encrypted, so copies of them can always be read.")
     state = chain.read_state()
     if compute_updates_window_s(state.params.sync) is None:
@@ -182,9 +183,9 @@ def grant_audit(
 ) -> None:
     """Approve that an auditor reads the updates of some blocks. A quorum of validators must do so."""
     first, last = blocks
-    if chain.genesis.params.secure_aggregation:
+    if get_protection(chain.genesis.params) is MASKED:
         raise UsageError("The updates of this chain are masked; an auditor recomputes its models without any key.")
-    if chain.genesis.params.payloads == "open":
+    if get_protection(chain.genesis.params) is PUBLIC:
         raise UsageError("The updates of this chain are not encrypted, so every auditor can read them anyway.")
     if out is not None and chain.root is None and secrets is None:
         raise UsageError("--out needs the secrets of the updates; give FLOBC_DATA/secrets with --secrets.")

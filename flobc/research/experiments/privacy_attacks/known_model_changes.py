@@ -139,7 +139,7 @@ def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opene
     genesis = engine.genesis
     if payload is None:
         return None
-    if genesis.params.secure_aggregation:
+    if payload.header.masking is not None:
         return remove_masks(opened, holdings.masking_keys, payload)
     try:
         return decode_update(engine.read(payload), engine.layout, engine.steps.codec, genesis.model.chunk_size).update
