@@ -123,7 +123,9 @@ def write_export(
         models.add(best.block.header.model)
     is_encrypted = reader.genesis.params.payloads == "encrypted"
     payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets) if readable and is_encrypted else None
-    total = reader.height - reader.first + len(models) + len(updates) + 5 + (reader.study_proof is not None)
+    total = reader.height - reader.first + len(models) + len(updates) + 5
+    if reader.study_proof is not None:
+        total += 1
     with zipfile.ZipFile(file, "w") as target:
         _write_entry(target, BEST, None if pruned is None else [encode(pruned)])
         for done, (name, pieces) in enumerate(_read_entries(reader, updates, models, head, payload_reader), 1):

@@ -48,7 +48,9 @@ def draw_chart(
     if not drawn:
         return Markup('<p class="empty">There is nothing to draw yet.</p>')
     xs = [x for one in drawn for x, _ in one.points]
-    ys = [y for one in drawn for _, y in one.points] + [0.0] * from_zero
+    ys = [y for one in drawn for _, y in one.points]
+    if from_zero:
+        ys.append(0.0)
     first, last = _widen(min(xs), max(xs))
     y_ticks = list_ticks(*_widen(min(ys), max(ys)))
     low = y_ticks[0]

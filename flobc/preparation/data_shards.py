@@ -152,7 +152,7 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
     groups = shards.groups if isinstance(shards, LazyShards) else []
     shown = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
-    return shown + ["..."] * (len(groups) > _SHOWN_GROUPS)
+    return [*shown, "..."] if len(groups) > _SHOWN_GROUPS else shown
 
 
 def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:

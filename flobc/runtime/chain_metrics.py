@@ -336,7 +336,8 @@ class ChainMetrics:
         before = step.before
         after = step.after
         has_block = step.committed is not None
-        if after.height < self._newest + has_block:
+        first_unread_height = self._newest + 1 if has_block else self._newest
+        if after.height < first_unread_height:
             return
         if has_block or step.is_recovery:
             self._describe(after)

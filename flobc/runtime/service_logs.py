@@ -110,7 +110,9 @@ class _LoggedBytes(io.RawIOBase):
             return len(data)
         with self._lock:
             *lines, rest = (self._unfinished + text).split("\n")
-            self._unfinished = _get_last_form(rest)[-MAX_LINE_CHARACTERS:] + "\r" * rest.endswith("\r")
+            self._unfinished = _get_last_form(rest)[-MAX_LINE_CHARACTERS:]
+            if rest.endswith("\r"):
+                self._unfinished += "\r"
         _logging_output.is_active = True
         try:
             for line in map(_get_last_form, lines):

@@ -204,7 +204,8 @@ def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_b
 
     def count(responses: Iterable[Any]) -> Iterator[Any]:
         for response in responses:
-            pieces[-1] += len(response.piece) == PIECE_BYTES
+            if len(response.piece) == PIECE_BYTES:
+                pieces[-1] += 1
             yield response
 
     while True:

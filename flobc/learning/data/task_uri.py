@@ -61,7 +61,9 @@ def parse_tuning(text: str, *, has_chats: bool = True) -> Tuning:
     method, _, arguments = (text or TUNINGS[0]).partition(":")
     if method not in TUNINGS:
         raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {method!r}.")
-    known = ["rank"] * (method != ALL_WEIGHTS) + ["base", "max_length", "micro_batch_size"] * has_chats
+    known = [] if method == ALL_WEIGHTS else ["rank"]
+    if has_chats:
+        known += ["base", "max_length", "micro_batch_size"]
     bases = _BASES[:2] if method == ALL_WEIGHTS else _BASES
     values: dict[str, Any] = {}
     for name, _, value in (part.partition("=") for part in arguments.split(",") if part):

@@ -81,7 +81,7 @@ def count_updates(noise: float, epsilon: float, delta: float) -> int:
     """Return how many updates with this ``noise`` are still (epsilon, delta)-private together."""
     count = int((noise / compute_noise(1, epsilon, delta)) ** 2)
     # The noise is often chosen for a whole number of updates, and rounding must not make it one less.
-    return count + (compute_epsilon(count + 1, noise, delta) <= epsilon)
+    return count + 1 if compute_epsilon(count + 1, noise, delta) <= epsilon else count
 
 
 def get_epsilon(params: PrivacyParams, updates: int) -> float | None:

@@ -122,7 +122,7 @@ class SimulatedSites(TorchTask):
         """Return a trainer and a validator for each site."""
         return Suggestions(
             {
-                "trainers": self._options.sites - (self._options.mistake == "absent"),
+                "trainers": self._options.sites - 1 if self._options.mistake == "absent" else self._options.sites,
                 "partition": "groups",
                 "validator_partition": BY_SITE,
             },

@@ -309,8 +309,9 @@ def _build_part(part_results: PartResults) -> list[str]:
         results = part_results.get_seeds(points)
         shown = [_show(part_results, points, name, len(results)) for name in part_results.part.measures]
         worst = next((result.attack for result in results.values()), None) or "-"
-        rows.append([*points, *shown, str(len(results))] + [worst] * is_searched)
-    lines = build_table(titles + ["worst attack tried"] * is_searched, rows)
+        cells = [*points, *shown, str(len(results))]
+        rows.append([*cells, worst] if is_searched else cells)
+    lines = build_table([*titles, "worst attack tried"] if is_searched else titles, rows)
     if part_results.part.baseline:
         named = ", ".join(part_results.part.baseline.values())
         lines += ["", f"The baseline is {named}. A run that never reaches it counts with its last round plus 1."]

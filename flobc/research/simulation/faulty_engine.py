@@ -231,7 +231,8 @@ class FaultyEngine(SimulationEngine):
     def _announce_status(self, index: int, status: Status) -> None:
         """Send what a trainer's service sends when it stops or starts. The trainer itself may be asleep."""
         identity = self._deps.prepared.trainers[index]
-        number = 1000 * self.clock.now_ms + 1 + (status is Status.PRESENT)  # above those that the trainer counted
+        order = 2 if status is Status.PRESENT else 1  # a start follows a stop in the same millisecond
+        number = 1000 * self.clock.now_ms + order  # above those that the trainer counted
         record = Presence(self.state.chain, identity.public_key, self.state.height, number, status)
         self._announce(index, sign(record, identity))
 

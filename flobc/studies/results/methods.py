@@ -67,7 +67,7 @@ def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...
         return (
             f"The code of the task {genesis.task}{code} defined the patients and the outcome.",
             "Each example counted as one patient.",
-            *[f"The model had {weights}."] * has_model,
+            *([f"The model had {weights}."] if has_model else []),
         )
     task = parse_data_name(rest)
     criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
@@ -166,11 +166,10 @@ def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
 def describe_last_settings(reader: ChainReader) -> list[str]:
     """Return :func:`describe_settings` for a chain's last round, and whether it began with others."""
     last = reader.light_client.get_configuration(reader.height)
-    is_changed = (last.params, last.training) != (reader.genesis.params, reader.genesis.training)
-    return [
-        *describe_settings(last),
-        *["These are the settings of the last round; earlier ones differed."] * is_changed,
-    ]
+    sentences = describe_settings(last)
+    if (last.params, last.training) != (reader.genesis.params, reader.genesis.training):
+        sentences.append("These are the settings of the last round; earlier ones differed.")
+    return sentences
 
 
 def describe_settings(configuration: Configuration | Genesis) -> list[str]:

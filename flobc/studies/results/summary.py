@@ -276,7 +276,9 @@ class PerformanceSummary:
             for metric, ideal in _IDEAL.items()
             if (found := stratum.pooled.estimate(metric)) and found.ends and not found.ends[0] <= ideal <= found.ends[1]
         ]
-        return [f"Predictions are miscalibrated at the sites {stratum.clause}: {', and '.join(faults)}."] * bool(faults)
+        if not faults:
+            return []
+        return [f"Predictions are miscalibrated at the sites {stratum.clause}: {', and '.join(faults)}."]
 
 
 def describe_gap(site: SiteResult) -> str:

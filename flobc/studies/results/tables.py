@@ -243,7 +243,7 @@ def _show_moments(moments: Moments | None, kind: str) -> str:
         except OverflowError:
             return ABSENT
         deviation += " days"
-    return f"{mean} ({deviation}){'†' * moments.is_winsorised}"
+    return f"{mean} ({deviation}){'†' if moments.is_winsorised else ''}"
 
 
 def _build_row(section: str, line: Line, cells: Sequence[Value | None]) -> Row:
@@ -333,7 +333,11 @@ def _build_sites(summary: PerformanceSummary) -> ResultTable:
         report = describe_gap(site)
         if (figures := site.figures) is not None:
             report = f"reported; hides counts below {figures.min_patients}"
-            remarks += ["some patients have several rows"] * figures.flow.has_repeated_rows
-            remarks += [f"table 1 lacks its last {figures.omitted_columns} columns"] * bool(figures.omitted_columns)
-        rows.append(Row("", site.name, (report, "; ".join(remarks) or "none", *[site.signer] * has_signers)))
-    return ResultTable(("Site", "Report", "Remarks", *["Signed by"] * has_signers), tuple(rows))
+            if figures.flow.has_repeated_rows:
+                remarks.append("some patients have several rows")
+            if figures.omitted_columns:
+                remarks.append(f"table 1 lacks its last {figures.omitted_columns} columns")
+        cells = (report, "; ".join(remarks) or "none")
+        rows.append(Row("", site.name, (*cells, site.signer) if has_signers else cells))
+    titles = ("Site", "Report", "Remarks")
+    return ResultTable((*titles, "Signed by") if has_signers else titles, tuple(rows))

@@ -291,7 +291,9 @@ class FlowerTask:
             logger.warning("The model of %s cannot be compared with a constant answer: %s", self.name, error)
             return []
         evidence = _compare(own, constant, count)
-        return [f"{NO_SKILL}: {evidence}. Try more --rounds, and check the app's data and settings."] * bool(evidence)
+        if not evidence:
+            return []
+        return [f"{NO_SKILL}: {evidence}. Try more --rounds, and check the app's data and settings."]
 
     def _evaluate(
         self, vector: Vector, examples: Examples, number: int = 1, states: Sequence[bytes] = ()
@@ -383,7 +385,8 @@ def _compare(own: Metrics, constant: Metrics, count: int) -> str:
     if accuracy == baseline:
         return f"its accuracy is {accuracy:.4f} with and without its weights"
     # An overconfident model may have a high loss, and still be ahead by two standard errors.
-    is_ahead = accuracy - baseline > 2 * np.sqrt(max(0, baseline * (1 - baseline)) / count) * (count > 1)
+    standard_error = np.sqrt(max(0, baseline * (1 - baseline)) / count) if count > 1 else 0
+    is_ahead = accuracy - baseline > 2 * standard_error
     if not is_ahead and own["loss"] >= constant["loss"] - _CLEAR_LEAD * abs(constant["loss"]):
         return f"its loss is {own['loss']:.4g}, and {constant['loss']:.4g} without its weights"
     return ""

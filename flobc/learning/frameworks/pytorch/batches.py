@@ -352,7 +352,7 @@ def count_steps(count: int, settings: TrainSettings) -> int:
 def _split_pass(count: int, batch_size: int) -> list[int]:
     """Return the lengths of the batches in one pass over ``count`` examples."""
     full, rest = divmod(count, batch_size)
-    lengths = [batch_size] * full + [rest] * (rest > 0)
+    lengths = [batch_size] * full + ([rest] if rest else [])
     if full and rest == 1:
         # BatchNorm cannot normalise a single example, so it joins the previous batch.
         lengths[-2:] = [lengths[-2] + 1]

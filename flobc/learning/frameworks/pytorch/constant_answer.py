@@ -66,7 +66,7 @@ class ConstantComparison:
         advice = WHAT_TO_TRY
         if self._is_bounded:
             advice = f"Its outputs are read as logits, but all lie between 0 and 1, as probabilities do. {advice}"
-        return [f"{NO_SKILL}: {evidence}. {advice}"] * bool(evidence)
+        return [f"{NO_SKILL}: {evidence}. {advice}"] if evidence else []
 
 
 def _average(outputs: Tensor) -> Tensor:

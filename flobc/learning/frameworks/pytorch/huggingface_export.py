@@ -248,7 +248,9 @@ def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with
     lines = [f"model = {saved.kind.__name__}.from_pretrained({', '.join(arguments)})"]
     if with_peft and not saved.base_files and hasattr(saved.config, "vocab_size"):
         lines.append(f"model.resize_token_embeddings({saved.config.vocab_size})")
-    return "\n".join(lines + ['model = PeftModel.from_pretrained(model, "folder")'] * with_peft)
+    if with_peft:
+        lines.append('model = PeftModel.from_pretrained(model, "folder")')
+    return "\n".join(lines)
 
 
 def _write_card(saved: SavedModel, usage: str) -> None:
@@ -257,7 +259,8 @@ def _write_card(saved: SavedModel, usage: str) -> None:
     revision = getattr(saved.config, REVISION, None)
     is_on_hub = revision is not None
     library = "peft" if "PeftModel" in usage else "transformers"
-    metadata = ["---", f"library_name: {library}", *[f"base_model: {name}"] * is_on_hub, "tags: [flobc]", "---"]
+    base_model = [f"base_model: {name}"] if is_on_hub else []
+    metadata = ["---", f"library_name: {library}", *base_model, "tags: [flobc]", "---"]
     origin = f"`{name}`{f' at revision `{revision}`' if is_on_hub else ''}" if name else "built by the task's code"
     is_local = Path(name).is_absolute()
     if is_local:  # the card is published, and the path is the site's own

@@ -206,7 +206,7 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
         if not isinstance(tensor, Tensor) or id(tensor) in seen:  # extra state may be anything
             continue
         seen.add(id(tensor))
-        shape = tuple(tensor.shape) + (2,) * tensor.is_complex()
+        shape = (*tensor.shape, 2) if tensor.is_complex() else tuple(tensor.shape)
         dtype = str(tensor.dtype).removeprefix("torch.")
         if id(tensor) in learnable or (name in moving and _is_copy(tensor, weights)):
             tensors.append(TensorInfo(name, shape, dtype, "train"))

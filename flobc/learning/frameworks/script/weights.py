@@ -115,7 +115,7 @@ class Weights:
                 self._local[name] = first.zero_() if name.endswith(_BATCH_COUNTER) else first
             if id(tensor) not in tensors:
                 digest = compute_digest(gather(self._local.get(name, tensor))) if kind == "frozen" else b""
-                shape = tuple(tensor.shape) + (2,) * tensor.is_complex()
+                shape = (*tensor.shape, 2) if tensor.is_complex() else tuple(tensor.shape)
                 tensors[id(tensor)] = TensorInfo(name, shape, str(tensor.dtype).removeprefix("torch."), kind, digest)
         if not any(each.kind == "train" for each in tensors.values()):
             raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")

@@ -366,5 +366,5 @@ class _Search:
 
     def _announce(self, what: str, result: Comparison) -> None:
         outcome = result.attacked
-        notes = [result.group, f"{outcome.seconds:.1f} s", *["notice"] * bool(outcome.notices), outcome.stopped]
+        notes = [result.group, f"{outcome.seconds:.1f} s", "notice" if outcome.notices else "", outcome.stopped]
         self.say(f"{what} {result.number}: {show_damage(result.damage)} lost ({', '.join(filter(None, notes))})")
