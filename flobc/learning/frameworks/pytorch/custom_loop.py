@@ -5,21 +5,21 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-import torch
 from torch import nn
 
 from flobc.errors import UsageError
-from flobc.learning.frameworks.pytorch.batches import Batches, BatchSource
+from flobc.learning.frameworks.pytorch.batches import Batches
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.keras_models import KerasModule
-from flobc.learning.frameworks.pytorch.library_loop import LibraryLoop, Progress, Round
+from flobc.learning.frameworks.pytorch.library_loop import LibraryLoop, Round
 from flobc.learning.frameworks.pytorch.lightning_modules import LightningLoop, find_lightning
 from flobc.learning.frameworks.pytorch.model_factory import ModelFactory, has_large_base
 from flobc.learning.frameworks.pytorch.objectives import Objective
-from flobc.learning.task_api.task import Examples, ModelInfo, Vector
+from flobc.learning.task_api.task import Vector
 from flobc.learning.task_api.train_settings import TrainSettings
 from flobc.text.warning_once import warn_once
 
@@ -34,76 +34,55 @@ _REFERENCE_ROUNDS = 3
 """A warm-up from the rate 0 moves no weight in its first step or epoch, and gradient accumulation may add another."""
 
 
-class CustomLoopMixin:
+def find_library(module: nn.Module) -> str | None:
+    """Return ``lightning`` or ``keras``, if the module belongs to one of them."""
+    if find_lightning(module):
+        return "lightning"
+    return "keras" if isinstance(module, KerasModule) else None
+
+
+@dataclass(frozen=True)
+class LoopChoice:
     """Chooses the training loop of a task: its ``train_model``, that of a library, or FLoBC's."""
 
     name: str
-    default_settings: TrainSettings
+    library: str | None
     train_model: TrainModel | None
     build_trainer: BuildTrainer | None
     fit_options: Mapping[str, Any]
-    _factory: ModelFactory
-    _objective: Objective
-    _library: str | None = None
-    """``lightning`` or ``keras``, if the module belongs to one of them."""
 
-    def model_info(self) -> ModelInfo:
-        """Return the module's tensors. The first call passes the module to ``_note_library``."""
-        raise NotImplementedError
-
-    def _load_few(self) -> Examples:
-        raise NotImplementedError
-
-    def _open(self, examples: Examples, device: torch.device, dtype: torch.dtype) -> BatchSource:
-        raise NotImplementedError
-
-    @property
-    def has_own_loop(self) -> bool:
-        """Whether the task or its module brings a training loop."""
-        if self.train_model or self.build_trainer:
-            return True
-        self.model_info()
-        return self._library is not None
-
-    @property
-    def is_serial(self) -> bool:
-        """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
-        return self.has_own_loop
-
-    def _note_library(self, module: nn.Module) -> None:
-        """Remember the module's library. **Raises** UsageError if an argument of the task would have no effect."""
-        self._library = "lightning" if find_lightning(module) else "keras" if isinstance(module, KerasModule) else None
+    def validate(self, module: nn.Module) -> None:
+        """Check that each of the task's arguments has an effect on this module. **Raises** UsageError."""
         given = [name for name in ("train_model", "build_trainer", "fit_options") if getattr(self, name)]
         if len(given) > 1:
             raise UsageError(f"{self.name} has {' and '.join(given)}, which belong to different loops; give only one.")
-        if self.fit_options and self._library is None:
+        if self.fit_options and self.library is None:
             raise UsageError(
                 f"fit_options are for Lightning and Keras, but {type(module).__name__} is neither a LightningModule "
                 "with a training_step nor a keras.Model; leave them out."
             )
-        if not (given or self._library) and hasattr(module, "training_step"):
+        if not (given or self.library) and hasattr(module, "training_step"):
             logger.warning(
                 "%s trains with the task's loss and settings; to use a training_step, define it "
                 "in a LightningModule, or call it in the task's train_model (`flobc docs other-frameworks lightning`).",
                 type(module).__name__,
             )
 
-    def _build_library_loop(self) -> LibraryLoop | None:
+    def build_library_loop(
+        self, factory: ModelFactory, objective: Objective, defaults: TrainSettings, open_trial: Callable[[], Round]
+    ) -> LibraryLoop | None:
+        """Return the loop of the library that trains, or None if no library does."""
         if self.train_model is not None:
             return None
         if self.build_trainer is not None:
             from flobc.learning.frameworks.pytorch.transformers_loop import TransformersLoop  # noqa: PLC0415 - optional
 
-            return TransformersLoop(self.build_trainer, self._open_trial, self.default_settings)
-        if self._library == "keras":
+            return TransformersLoop(self.build_trainer, open_trial, defaults)
+        if self.library == "keras":
             from flobc.learning.frameworks.pytorch.keras_loop import KerasLoop  # noqa: PLC0415 - optional
 
-            return KerasLoop(self.fit_options, partial(self._factory.build, 0), self._objective.loss)
-        return LightningLoop(self.fit_options) if self._library == "lightning" else None
-
-    def _open_trial(self) -> Round:
-        few = self._load_few()
-        return Round(few, self._open(few, torch.device("cpu"), torch.float32), self.default_settings, 0, Progress())
+            return KerasLoop(self.fit_options, partial(factory.build, 0), objective.loss)
+        return LightningLoop(self.fit_options) if self.library == "lightning" else None
 
 
 def train_in_library(loop: LibraryLoop, replica: FlatModule, this: Round, start: Vector | None) -> None:

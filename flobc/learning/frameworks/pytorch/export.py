@@ -13,6 +13,7 @@ import tempfile
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -28,31 +29,31 @@ from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.huggingface_export import SavedModel, check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import (
     build_probe_inputs,
-    find_tokenizer,
     has_adapter,
     is_of_transformers,
     load_tokenizer,
 )
 from flobc.learning.frameworks.pytorch.keras_models import is_of_keras, unwrap_keras, wrap_keras
 from flobc.learning.frameworks.pytorch.model_factory import (
-    ModelBuilder,
     ModelFactory,
     compute_digest,
     read_vector,
     view_as_floats,
 )
-from flobc.learning.frameworks.pytorch.objectives import Objective
 from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
 from flobc.learning.frameworks.pytorch.placement import find_device, get_local, place_module
 from flobc.learning.frameworks.tensor_files import compare_tensors
-from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file, list_model_files
-from flobc.learning.task_api.task import DataSource, Examples, ModelInfo, Splits, Vector
+from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file
+from flobc.learning.task_api.task import Examples, ModelInfo, Vector
 from flobc.protocol.genesis import ModelSpec, place_tensors
 
 logger = logging.getLogger(__name__)
 
 _LARGE_TENSOR = 1 << 18
 """Larger tensors wait in files while the second module is built, so that a process never holds two models."""
+
+Rebuild = Callable[[], "ModelExporter"]
+"""Imports the task in a new process, and returns its exporter."""
 
 
 def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
@@ -81,60 +82,43 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
     return module.eval()
 
 
-class ExportMixin:
-    """The methods of ``ExportableTask`` and ``RehearsingTask``, for a task whose ``_factory`` builds its model."""
+@dataclass(frozen=True)
+class ModelExporter:
+    """Restores and exports the models of the task ``name``, and rehearses the export."""
 
     name: str
-    build_model: ModelBuilder
-    load_splits: Callable[[DataSource], Splits]
-    tokenizer: Any
-    _factory: ModelFactory
-    _objective: Objective
-    _is_rehearsed = False
-    _used_tokenizer: Any = None
+    factory: ModelFactory
+    feeds_labels: bool
+    load_few: Callable[[], Examples]
+    open_few: Callable[[Examples, nn.Module], Batch]
+    find_tokenizer: Callable[[], Any]
+    get_used_tokenizer: Callable[[], Any]
+    """Returns the tokenizer that the task's loader has used, or None."""
+    release_modules: Callable[[], None]
 
-    def model_info(self) -> ModelInfo:
-        """Return the module's tensors."""
-        raise NotImplementedError
-
-    def _load_few(self) -> Examples:
-        raise NotImplementedError
-
-    def _open_few(self, few: Examples, module: nn.Module) -> Batch:
-        raise NotImplementedError
-
-    def _release_modules(self) -> None:
-        raise NotImplementedError
-
-    def _find_tokenizer(self) -> Any:
-        return find_tokenizer(self.build_model, self.load_splits) if self.tokenizer is None else self.tokenizer
-
-    def _digest_files(self, module: nn.Module) -> tuple[tuple[str, bytes], ...]:
+    def digest_files(self, module: nn.Module) -> tuple[tuple[str, bytes], ...]:
+        """Return the names and digests of the files that are certified with a transformers model."""
         if not is_of_transformers(module):
             return ()
-        tokenizer = self._find_tokenizer()
+        tokenizer = self.find_tokenizer()
         with self._explaining_export():
             return digest_files(module, tokenizer)
 
     def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
         """Return a certified model as a module of ``build_model``, in evaluation mode. It shares no memory."""
-        built = self._factory.build_anew(0, partial(_size_layers, spec=model))
+        built = self.factory.build_anew(0, partial(_size_layers, spec=model))
         module: nn.Module = unwrap_keras(restore_module(built, model, vector))
         return module
 
     def _restore_shared(self, vector: Vector, model: ModelSpec) -> nn.Module:
-        return restore_module(self._factory.build(0, partial(_size_layers, spec=model)), model, vector)
+        return restore_module(self.factory.build(0, partial(_size_layers, spec=model)), model, vector)
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
         return encode_module(unwrap_keras(self._restore_shared(vector, model)))
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
-
-        **Raises** UsageError if a transformers model has other outputs after it was loaded from the folder, or if
-        its tokenizer or adapter configuration is not the chain's.
-        """
+        """Write a certified model into a folder, and check a transformers model there. **Raises** UsageError."""
         module = self._restore_shared(vector, model)
         if not is_of_transformers(module):
             _save_other(unwrap_keras(module), directory)
@@ -144,31 +128,21 @@ class ExportMixin:
             expected = observe(module, run)
             saved = self._save_model(module, directory)
             del module
-            self._release_modules()
+            self.release_modules()
             check_folder(saved, run, expected)
         if (name := find_other_file(directory, model)) is not None:
             raise UsageError(describe_other_file(name))
 
     def _save_model(self, module: nn.Module, directory: Path) -> SavedModel:
-        return save_model(module, directory, self._find_tokenizer(), partial(self._factory.build, 0))
+        return save_model(module, directory, self.find_tokenizer(), partial(self.factory.build, 0))
 
-    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
-        """Export a model with moved weights, load it, and compare outputs. Warn of constants that no file holds.
-
-        **Raises** UsageError if the model's library cannot load it, or another process builds another model.
-        """
-        builder = getattr(self.build_model, "func", self.build_model)
-        is_shipped = str(getattr(builder, "__module__", "")).startswith(
-            "flobc.learning.tasks."
-        ) and not list_model_files(model)
-        if self._is_rehearsed or is_shipped:  # FLoBC's tests cover its own models, but not every pretrained one
-            return
+    def rehearse(self, model: ModelSpec, info: ModelInfo, rebuild: Rebuild | None) -> bool:
+        """Rehearse the export, and return whether that was possible here. **Raises** UsageError if it fails."""
         with ExitStack() as cleanup:
-            self._rehearse(model, build_task, cleanup)
+            return self._rehearse(model, info, rebuild, cleanup)
 
-    def _rehearse(self, model: ModelSpec, build_task: Callable[[], Any] | None, cleanup: ExitStack) -> None:
-        info = self.model_info()
-        module = self._factory.build(seed=0)
+    def _rehearse(self, model: ModelSpec, info: ModelInfo, rebuild: Rebuild | None, cleanup: ExitStack) -> bool:
+        module = self.factory.build(seed=0)
         cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
         run = None
         try:
@@ -178,7 +152,7 @@ class ExportMixin:
             lacks_data = run is None and isinstance(error, DataError)
             level = logging.INFO if lacks_data else logging.WARNING
             logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
-            return
+            return False
         vector = read_vector(module, info)
         with tempfile.TemporaryDirectory() as folder:
             with self._explaining_export():
@@ -188,13 +162,13 @@ class ExportMixin:
                 else:
                     check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
                 del module
-                self._factory.release()
+                self.factory.release()
                 check(run, expected)
             self._check_tokenizer(Path(folder))
-        if build_task:
-            self._factory.release()
-            self._check_in_new_process(build_task, (model, vector, run, expected))
-        self._is_rehearsed = True
+        if rebuild:
+            self.factory.release()
+            self._check_in_new_process(rebuild, (model, vector, run, expected))
+        return True
 
     def _warn_if_converted(self, folder: Path, model: ModelSpec, vector: Vector) -> None:
         try:
@@ -208,7 +182,7 @@ class ExportMixin:
 
     def _check_tokenizer(self, folder: Path) -> None:
         """Check that an exported tokenizer is the one that the loader has used. **Raises** UsageError."""
-        used = self._used_tokenizer
+        used = self.get_used_tokenizer()
         if used is None or not (folder / "tokenizer_config.json").exists():
             return
         exported = load_tokenizer(str(folder))
@@ -220,7 +194,7 @@ class ExportMixin:
 
     def _check_tensors(self, stored: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
         """Warn if a module with another seed has other outputs after it has loaded the ``stored`` state dict."""
-        module = self._factory.build(CHECK_SEED)
+        module = self.factory.build(CHECK_SEED)
         state = module.state_dict()
         difference: str | None = "it has other tensors"
         with suppress(KeyError, RuntimeError):
@@ -236,11 +210,11 @@ class ExportMixin:
                 *(self.name, difference),
             )
 
-    def _check_in_new_process(self, build_task: Any, job: tuple[Any, ...]) -> None:
+    def _check_in_new_process(self, rebuild: Rebuild, job: tuple[Any, ...]) -> None:
         try:
             with ProcessPool(1) as pool:
                 difference = pool.call(
-                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(build_task), cloudpickle.dumps(job)
+                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(rebuild), cloudpickle.dumps(job)
                 )
         except Exception as error:  # the user's own code may raise anything
             logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
@@ -268,13 +242,13 @@ class ExportMixin:
         """Return how to compute outputs: from the task's examples, or else from random ones. **Raises** DataError."""
         device = find_device(place_module(module))
         try:
-            batch = self._open_few(self._load_few(), module)
+            batch = self.open_few(self.load_few(), module)
         except DataError:
             if not is_of_transformers(module):
                 raise
             inputs = {name: each.to(device) for name, each in build_probe_inputs(module).items()}
             return partial(_run, Batch(inputs, torch.empty(0)), False)
-        return partial(_run, batch, self._objective.feeds_labels)
+        return partial(_run, batch, self.feeds_labels)
 
 
 def _run(batch: Batch, feeds_labels: bool, module: nn.Module) -> Any:
@@ -305,15 +279,15 @@ def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
     return stored
 
 
-def _compare_rebuilt(device: str, build_task: bytes, job: bytes) -> str | None:
+def _compare_rebuilt(device: str, rebuild: bytes, job: bytes) -> str | None:
     """In a new process, return how the task's model differs from the expected one."""
     logging.disable(logging.WARNING)  # the first process has given the same warnings
     set_device(device)
-    task = cloudpickle.loads(build_task)()
+    exporter: ModelExporter = cloudpickle.loads(rebuild)()
     with suppress(DataError):
-        task._load_few()  # a builder may use what the loader has found
+        exporter.load_few()  # a builder may use what the loader has found
     model, vector, run, expected = cloudpickle.loads(job)  # only now, because it may hold classes of the task's code
-    module = task._factory.build(seed=0)
+    module = exporter.factory.build(seed=0)
     try:
         restore_module(module, model, vector)
     except UsageError as error:

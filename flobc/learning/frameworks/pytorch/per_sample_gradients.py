@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -22,16 +23,14 @@ from torch.func import functional_call, grad, vmap
 from torch.overrides import TorchFunctionMode
 
 from flobc.errors import DataError, UsageError, describe_origin
-from flobc.learning.frameworks.pytorch.batches import Batch, Inputs
-from flobc.learning.frameworks.pytorch.custom_loop import CustomLoopMixin
+from flobc.learning.frameworks.pytorch.batches import Batch, BatchSource, Inputs
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, is_repeatable
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.model_factory import view_as_floats
 from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import Objective
-from flobc.learning.task_api.calls import is_replaced
-from flobc.learning.task_api.task import DatasetExamples, Examples, Vector, describe_features
+from flobc.learning.task_api.task import DatasetExamples, Examples, ModelInfo, Vector, describe_features
 
 _NUMBERS_PER_PART = 1 << 24
 """How many numbers the gradients and activations of one part have at most, unless a single example has more."""
@@ -41,39 +40,31 @@ _TOLERANCE = 0.01
 _HALF_TOLERANCE = 0.1
 """The share of a gradient's norm that rounding can explain, with float32 and with 16 bits."""
 
+IterateGradients = Callable[[Vector, Examples], Iterator[npt.NDArray[np.float32]]]
 
-class PerSampleGradientMixin(CustomLoopMixin):
-    """The methods of :class:`~flobc.GradientTask`, for a task whose model is a torch module.
+
+@dataclass(frozen=True)
+class PerSampleGradients:
+    """Computes the gradients of single examples for the task ``name``.
 
     The module is in evaluation mode. So dropout is off, because it would only add more noise.
     """
 
-    _part_sizes: dict[str, int]
+    name: str
+    info: ModelInfo
+    traits: ModelTraits
+    objective: Objective
+    load_replica: Callable[[Vector, Examples], FlatModule]
+    open_batches: Callable[[Examples, torch.device, torch.dtype], BatchSource]
+    part_sizes: dict[str, int]
+    """A cache of how many examples ``vmap`` gets at once, by the shape of their features."""
 
-    def _find_traits(self, examples: Examples) -> ModelTraits:
-        raise NotImplementedError
-
-    def _replica(self, vector: Vector, examples: Examples, seed: int) -> FlatModule:
-        raise NotImplementedError
-
-    def initial_vector(self, seed: int) -> Vector:
-        """Return an untrained model."""
-        raise NotImplementedError
-
-    def require_gradients(self) -> None:
-        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
-        if self.has_own_loop or is_replaced(type(self), "train", "train_many"):
-            raise UsageError(
-                f"{self.name} cannot train with differential privacy, because it has its own training loop, which does "
-                "not hide single examples. Use a plain torch module, without train_model, build_trainer, Keras's fit "
-                "or Lightning's training_step, or train without privacy."
-            )
-        few = self._load_few()
-        traits = self._find_traits(few)
-        if traits.moving:
+    def validate(self, few: Examples, build_vector: Callable[[], Vector], iterate: IterateGradients) -> None:
+        """Check with a few examples that the task's ``iterate`` treats each by itself. **Raises** UsageError."""
+        if self.traits.moving:
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because its model writes to the tensor "
-                f"{min(traits.moving)}, which would reveal examples without noise. Remove that from the model."
+                f"{min(self.traits.moving)}, which would reveal examples without noise. Remove that from the model."
             )
         if isinstance(few, DatasetExamples) and few.weights is not None:
             raise UsageError(
@@ -87,16 +78,16 @@ class PerSampleGradientMixin(CustomLoopMixin):
                 "attribute of the dataset, or use the default torch or NumPy generator."
             )
         try:
-            vector = self.initial_vector(0)
-            replica = self._replica(vector, few, seed=0)
-            source = self._open(few, replica.flat.device, replica.dtype)
-            gradients = self.iterate_gradients(vector, few)
+            vector = build_vector()
+            replica = self.load_replica(vector, few)
+            source = self.open_batches(few, replica.flat.device, replica.dtype)
+            gradients = iterate(vector, few)
             if isinstance(source, DatasetBatches):  # with the same fixed transforms as the batch
                 gradients = (self._differentiate(replica, vector, one, draws=True) for one in source.split(1))
             alone = np.concatenate(list(gradients))
             batch = next(source.split(len(few)))
             # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
-            together = None if traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
+            together = None if self.traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
@@ -110,31 +101,32 @@ class PerSampleGradientMixin(CustomLoopMixin):
                 "contrastive losses do; use one that treats each example by itself."
             )
 
-    def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
+    def iterate(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
         """Yield the gradient of each example's loss, in parts whose memory does not grow with the number of examples.
 
         **Shapes**: (N, D).
         """
-        replica = self._replica(vector, examples, seed=0)
-        traits = self._find_traits(examples)
-        batch = self._open(examples, replica.flat.device, replica.dtype)
+        replica = self.load_replica(vector, examples)
+        batch = self.open_batches(examples, replica.flat.device, replica.dtype)
         if isinstance(batch, DatasetBatches):
             for one, seed in batch.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
-                yield self._differentiate(replica, vector, one, seed, draws=traits.draws_evaluation)
+                yield self._differentiate(replica, vector, one, seed, draws=self.traits.draws_evaluation)
             return
         shape = describe_features(examples.features)
-        if shape not in self._part_sizes:
-            is_pure = traits.is_function(training=False)
-            self._part_sizes[shape] = self._choose_part_size(replica, next(batch.split(1))) if is_pure else 0
-        if self._part_sizes[shape]:
+        if shape not in self.part_sizes:
+            is_pure = self.traits.is_function(training=False)
+            self.part_sizes[shape] = self._choose_part_size(replica, next(batch.split(1))) if is_pure else 0
+        if self.part_sizes[shape]:
             names = self._list_names()
-            for part in batch.split(self._part_sizes[shape]):
-                yield _compute_gradients(replica.module.eval(), names, self._objective, part).cpu().numpy()
+            for part in batch.split(self.part_sizes[shape]):
+                yield _compute_gradients(replica.module.eval(), names, self.objective, part).cpu().numpy()
             return
         model = hashlib.sha256(vector.tobytes()).digest()
         for row, one in enumerate(batch.split(1)):
             digest = hashlib.sha256(model + examples[row : row + 1].digest().encode()).digest()
-            yield self._differentiate(replica, vector, one, int.from_bytes(digest[:8]), draws=traits.draws_evaluation)
+            yield self._differentiate(
+                replica, vector, one, int.from_bytes(digest[:8]), draws=self.traits.draws_evaluation
+            )
 
     def _choose_part_size(self, replica: FlatModule, example: Batch) -> int:
         """Return how many examples ``vmap`` should get at once, or 0 if it cannot compute this model."""
@@ -142,10 +134,10 @@ class PerSampleGradientMixin(CustomLoopMixin):
         try:
             with warnings.catch_warnings():
                 warnings.filterwarnings("ignore", "There is a performance drop")
-                _compute_gradients(module, self._list_names(), self._objective, example)
+                _compute_gradients(module, self._list_names(), self.objective, example)
         except Exception:  # vmap raises many kinds of errors; a fault of the model itself occurs again in the loop
             return 0
-        activations = _count_activations(module, self._objective, example)
+        activations = _count_activations(module, self.objective, example)
         return max(1, _NUMBERS_PER_PART // (len(replica.flat) + activations))
 
     def _differentiate(
@@ -155,7 +147,7 @@ class PerSampleGradientMixin(CustomLoopMixin):
         replica.restore(vector, seed)
         module = replica.module.eval()
         with replica.seeded(seed, draws or replica.recomputes), replica.drawing():
-            loss = self._objective.loss(batch.feed(module, self._objective.feeds_labels), batch.labels)
+            loss = self.objective.loss(batch.feed(module, self.objective.feeds_labels), batch.labels)
             if not loss.requires_grad:
                 return np.zeros((1, len(vector)), np.float32)
             replica.differentiate(loss)
@@ -164,7 +156,7 @@ class PerSampleGradientMixin(CustomLoopMixin):
         return replica.gradient.cpu().numpy()[None].copy()
 
     def _list_names(self) -> list[str]:
-        return [tensor.name for tensor, _, _ in self.model_info().layout]
+        return [tensor.name for tensor, _, _ in self.info.layout]
 
 
 class _ResultCounter(TorchFunctionMode):

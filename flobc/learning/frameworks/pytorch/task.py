@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -33,8 +34,9 @@ from flobc.learning.frameworks.pytorch.batches import (
 from flobc.learning.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.learning.frameworks.pytorch.custom_loop import (
     BuildTrainer,
-    CustomLoopMixin,
+    LoopChoice,
     TrainModel,
+    find_library,
     lending,
     train_in_library,
 )
@@ -47,10 +49,16 @@ from flobc.learning.frameworks.pytorch.determinism import (
     seeding_dropout,
 )
 from flobc.learning.frameworks.pytorch.device import get_device
-from flobc.learning.frameworks.pytorch.export import ExportMixin
+from flobc.learning.frameworks.pytorch.export import ModelExporter
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.learning.frameworks.pytorch.huggingface_files import recording_tokenizers
-from flobc.learning.frameworks.pytorch.library_loop import Progress, Round, decode_progress, encode_progress
+from flobc.learning.frameworks.pytorch.huggingface_files import find_tokenizer, recording_tokenizers
+from flobc.learning.frameworks.pytorch.library_loop import (
+    LibraryLoop,
+    Progress,
+    Round,
+    decode_progress,
+    encode_progress,
+)
 from flobc.learning.frameworks.pytorch.library_losses import build_objective, get_ignored, note_reduction
 from flobc.learning.frameworks.pytorch.lightning_modules import apply_batch_hooks, has_batch_hooks
 from flobc.learning.frameworks.pytorch.mask_pictures import build_mask_picture
@@ -73,7 +81,7 @@ from flobc.learning.frameworks.pytorch.objective_checks import (
     validate_outputs,
 )
 from flobc.learning.frameworks.pytorch.objectives import Measure, Objective
-from flobc.learning.frameworks.pytorch.per_sample_gradients import PerSampleGradientMixin
+from flobc.learning.frameworks.pytorch.per_sample_gradients import PerSampleGradients
 from flobc.learning.frameworks.pytorch.placement import find_device, place_module
 from flobc.learning.frameworks.pytorch.predictions import DECLARE, Predictions, read_outcomes, read_predictions
 from flobc.learning.frameworks.pytorch.reported_metrics import (
@@ -88,6 +96,7 @@ from flobc.learning.privacy.default_generators import mixing_seeds
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.task_api.calls import is_replaced
 from flobc.learning.task_api.capabilities import Outcomes
+from flobc.learning.task_api.model_files import list_model_files
 from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
 from flobc.learning.task_api.task import (
     DatasetExamples,
@@ -102,6 +111,7 @@ from flobc.learning.task_api.task import (
     describe_features,
 )
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
+from flobc.protocol.genesis import ModelSpec
 from flobc.text.warning_once import warn_once
 
 if TYPE_CHECKING:
@@ -137,7 +147,7 @@ def _describe_examples(examples: Examples) -> str:
 
 
 @dataclass(eq=False)
-class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
+class TorchTask:
     """A task made of a function that builds a ``torch.nn.Module``, and a function that loads data.
 
     Parameters with a gradient are part of the chain's model, and so are buffers that training changes, such as
@@ -228,6 +238,9 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         self._part_sizes: dict[str, int] = {}
         self._evaluates_together = True
         self._watched_steps = 0
+        self._library: str | None = None
+        self._used_tokenizer: Any = None
+        self._is_rehearsed = False
 
     def __getstate__(self) -> dict[str, Any]:
         """Return what a worker process needs. It builds its own locks and modules, and makes its own trial steps."""
@@ -248,13 +261,14 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         with self._lock:
             if self._info is None:
                 module = self._factory.build(seed=0)
-                self._note_library(module)
+                self._library = find_library(module)
+                self._choose_loop().validate(module)
                 self._has_batch_hooks = has_batch_hooks(module)
                 candidates = bool(list_candidates(module))
                 tried = candidates or bool(list_marks(module))
                 moving = self._find_moving(required=candidates and self._is_described) if tried else frozenset()
                 module = self._factory.build(seed=0) if moving else module  # the trial may have changed shared tensors
-                info = replace(describe_module(module, moving), files=self._digest_files(module))
+                info = replace(describe_module(module, moving), files=self._build_exporter().digest_files(module))
                 if (loop := self._build_library_loop()) is not None:
                     with own_randomness(0):
                         rate = loop.find_learning_rate(self._build_placed())
@@ -321,6 +335,30 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train from ``vector`` with a new optimizer."""
         return self._train_checked(vector, examples, settings, seed, None)
+
+    @property
+    def has_own_loop(self) -> bool:
+        """Whether the task or its module brings a training loop."""
+        if self.train_model or self.build_trainer:
+            return True
+        self.model_info()
+        return self._library is not None
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
+        return self.has_own_loop
+
+    def _choose_loop(self) -> LoopChoice:
+        return LoopChoice(self.name, self._library, self.train_model, self.build_trainer, self.fit_options)
+
+    def _build_library_loop(self) -> LibraryLoop | None:
+        choice = self._choose_loop()
+        return choice.build_library_loop(self._factory, self._objective, self.default_settings, self._open_trial)
+
+    def _open_trial(self) -> Round:
+        few = self._load_few()
+        return Round(few, self._open(few, torch.device("cpu"), torch.float32), self.default_settings, 0, Progress())
 
     @property
     def keeps_state(self) -> bool:
@@ -692,6 +730,72 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         if device not in ensembles:
             ensembles[device] = BatchedModel(self._factory.build(seed=0), self.model_info(), device, self.input_shape)
         return ensembles[device]
+
+    def require_gradients(self) -> None:
+        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
+        if self.has_own_loop or is_replaced(type(self), "train", "train_many"):
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because it has its own training loop, which does "
+                "not hide single examples. Use a plain torch module, without train_model, build_trainer, Keras's fit "
+                "or Lightning's training_step, or train without privacy."
+            )
+        few = self._load_few()
+        self._build_gradients(few).validate(few, partial(self.initial_vector, 0), self.iterate_gradients)
+
+    def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
+        """Yield the gradient of each example's loss, in parts. **Shapes**: (N, D)."""
+        yield from self._build_gradients(examples).iterate(vector, examples)
+
+    def _build_gradients(self, examples: Examples) -> PerSampleGradients:
+        info = self.model_info()
+        traits = self._find_traits(examples)  # its trial step completes the objective
+        load_replica = partial(self._replica, seed=0)
+        return PerSampleGradients(self.name, info, traits, self._objective, load_replica, self._open, self._part_sizes)
+
+    def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
+        """Return a certified model as a module of ``build_model``, in evaluation mode. It shares no memory."""
+        return self._build_exporter().restore_model(vector, model)
+
+    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
+        """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
+        return self._build_exporter().encode_model(vector, model)
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
+
+        **Raises** UsageError if a transformers model has other outputs after it was loaded from the folder, or if
+        its tokenizer or adapter configuration is not the chain's.
+        """
+        self._build_exporter().save_folder(vector, model, directory)
+
+    def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
+        """Export a model with moved weights, load it, and compare outputs. Warn of constants that no file holds.
+
+        **Raises** UsageError if the model's library cannot load it, or another process builds another model.
+        """
+        builder = getattr(self.build_model, "func", self.build_model)
+        is_shipped = str(getattr(builder, "__module__", "")).startswith("flobc.learning.tasks.")
+        # FLoBC's tests cover its own models, but not every pretrained one.
+        if self._is_rehearsed or (is_shipped and not list_model_files(model)):
+            return
+        info = self.model_info()
+        rebuild = None if build_task is None else lambda: build_task()._build_exporter()
+        self._is_rehearsed = self._build_exporter().rehearse(model, info, rebuild)
+
+    def _build_exporter(self) -> ModelExporter:
+        return ModelExporter(
+            self.name,
+            self._factory,
+            feeds_labels=self._objective.feeds_labels,
+            load_few=self._load_few,
+            open_few=self._open_few,
+            find_tokenizer=self._find_tokenizer,
+            get_used_tokenizer=lambda: self._used_tokenizer,
+            release_modules=self._release_modules,
+        )
+
+    def _find_tokenizer(self) -> Any:
+        return find_tokenizer(self.build_model, self.load_splits) if self.tokenizer is None else self.tokenizer
 
     @contextmanager
     def _explained(self, examples: Examples) -> Iterator[None]:
