@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, TransientError, VerificationError
-from flobc.node import chain_followers as light_follower
+from flobc.node import light_follower
 from flobc.node.light_follower import LightFollower
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
