@@ -19,7 +19,7 @@ from flobc.research.experiments.definition import ExperimentFile
 from flobc.research.experiments.measures import TrialResult
 from flobc.research.experiments.report import ExperimentSummary, write_report
 from flobc.research.experiments.statistics import Points, check_claim, choose_worst, group_by_part
-from flobc.research.experiments.trial_execution import FailedTrial, run_locally, run_on_executor
+from flobc.research.experiments.trial_execution import EndedTrial, FailedTrial, run_locally, run_on_executor
 from flobc.research.experiments.trials import (
     SOURCE,
     Overrides,
@@ -102,14 +102,18 @@ def run_experiment(
             ending = run_on_executor(missing, executor, data_directory)
         with closing(ending):
             for ended in ending:
-                if isinstance(ended, FailedTrial):
-                    store.save_failure(ended.trial, ended.reason, ended.host)
-                    observer.on_failure(ended.trial, ended.reason)
-                else:
-                    store.save(ended.trial, ended.record, ended.usage)
-                    observer.on_result(ended.trial, ended.usage)
+                _record(ended, store, observer)
         store.write_failures()
         return report(experiment_file, options, trials, store)
+
+
+def _record(ended: EndedTrial, store: TrialStore, observer: TrialObserver) -> None:
+    if isinstance(ended, FailedTrial):
+        store.save_failure(ended.trial, ended.reason, ended.host)
+        observer.on_failure(ended.trial, ended.reason)
+    else:
+        store.save(ended.trial, ended.record, ended.usage)
+        observer.on_result(ended.trial, ended.usage)
 
 
 def require_data_sets(trials: Sequence[Trial]) -> None:
