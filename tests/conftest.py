@@ -14,6 +14,8 @@ pytest_plugins = ["tests.support.costs", "tests.support.skips"]
 
 MARKED_FOLDERS = ("cluster", "e2e", "integration")
 LONGEST_FIRST = {"integration": 0, "e2e": 1, "zoo": 2}
+COLLECT_AFTER = 100_000
+"""New objects between two garbage collections, as in the program ``flobc``."""
 
 # a busy machine is not a failing property
 settings.register_profile("flobc", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -49,6 +51,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(COLLECT_AFTER)
         gc.enable()
 
 

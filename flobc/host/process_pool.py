@@ -1,12 +1,13 @@
 """The only module that starts worker processes (ADR 32).
 
-A worker is never a fork of its parent, because it would inherit locks that other threads hold. It ignores Ctrl-C, so
-that the parent decides when to stop. It does not run the parent's script, so scripts need no
+A worker is never a fork of a process with threads, because it would inherit the locks that they hold. It ignores
+Ctrl-C, so that the parent decides when to stop. It does not run the parent's script, so scripts need no
 ``if __name__ == "__main__"``. For the same reason, a function that a worker calls must be in an importable module.
 """
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 import pickle
@@ -18,10 +19,13 @@ from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager
 from multiprocessing import resource_tracker
-from multiprocessing.context import BaseContext, ForkServerProcess, SpawnProcess
+from multiprocessing.context import BaseContext, ForkProcess, ForkServerProcess, SpawnProcess
 from multiprocessing.process import BaseProcess
+from multiprocessing.queues import Queue
 from types import ModuleType
 from typing import Any, ParamSpec, TypeAlias, TypeVar, cast
+
+import psutil
 
 from flobc.errors import FlobcError
 
@@ -50,6 +54,8 @@ class ProcessPool(ProcessPoolExecutor):
     short-lived pools. There is one such server, so only the first ``preload`` of a process counts.
     """
 
+    _start_method = "spawn"
+
     def __init__(
         self,
         workers: int,
@@ -58,7 +64,7 @@ class ProcessPool(ProcessPoolExecutor):
         *,
         preload: Sequence[str] = (),
     ) -> None:
-        self._recording_context = _RecordingContext(preload)
+        self._recording_context = _RecordingContext("forkserver" if preload else self._start_method, preload)
         context = cast(BaseContext, self._recording_context)
         super().__init__(workers, context, _initialize_worker, (initializer, initargs))
 
@@ -102,6 +108,57 @@ class ProcessPool(ProcessPoolExecutor):
             )
             advice = "the machine may have too little memory, so use fewer workers" if code < 0 else "see its output"
             raise WorkerDied(f"A worker process ended with exit code {code}; {advice}.") from error
+
+
+class _ForkedPool(ProcessPool):
+    """A pool whose workers are forked at once, and wait until they are told their initializer."""
+
+    _start_method = "fork"
+
+    def __init__(self, workers: int) -> None:
+        self._initializers: Queue[Callable[[], object]] = multiprocessing.get_context("fork").Queue()
+        self._initializers.cancel_join_thread()  # or the exit would wait for a worker that was killed
+        super().__init__(workers, self._await_initializer)
+        self.submit(os.getpid)  # the executor forks all workers for its first job, before it starts its own thread
+
+    def initialize(self, initializer: Callable[[], object]) -> None:
+        for _ in self.list_pids():
+            self._initializers.put(initializer)
+
+    def _await_initializer(self) -> None:
+        initializer = self._initializers.get()
+        initializer()
+
+
+class PoolFactory:
+    """Builds the pools of a service. The first can consist of forks, which need not import any library again."""
+
+    def __init__(self) -> None:
+        self._forked: dict[int, _ForkedPool] = {}
+
+    def fork(self, workers: int) -> None:
+        """Fork the workers for the next pool of this size, if that is safe. Call it before any thread starts."""
+        if can_fork():
+            gc.freeze()  # a collection would write to every object, and so copy the shared pages
+            self._forked[workers] = _ForkedPool(workers)
+
+    def build(self, workers: int, initializer: Callable[[], object]) -> ProcessPool:
+        """Return a pool of the forked workers, or else one of new interpreters. ``initializer`` must be picklable."""
+        pool = self._forked.pop(workers, None)
+        if pool is None:
+            return ProcessPool(workers, initializer)
+        pool.initialize(initializer)
+        return pool
+
+    def close(self) -> None:
+        """Kill the forks that no pool has taken. This process cannot end while they wait."""
+        for pool in self._forked.values():
+            pool.kill()
+
+
+def can_fork() -> bool:
+    """Return whether a fork is safe. Other threads may hold locks, and the system libraries of macOS forbid it."""
+    return sys.platform == "linux" and psutil.Process().num_threads() == 1
 
 
 def start_process(function: Callable[..., object], *arguments: object) -> Process:
@@ -152,12 +209,19 @@ class _PreloadedProcess(ForkServerProcess):
             super().start()
 
 
+_PROCESS_CLASSES: dict[str, type[BaseProcess]] = {
+    "spawn": _SpawnedProcess,
+    "forkserver": _PreloadedProcess,
+    "fork": ForkProcess,
+}
+
+
 class _RecordingContext:
     """A context of ``multiprocessing`` that remembers its processes, which an executor does not show."""
 
-    def __init__(self, preload: Sequence[str]) -> None:
-        self._context = multiprocessing.get_context("forkserver" if preload else "spawn")
-        self._process_class = _PreloadedProcess if preload else _SpawnedProcess
+    def __init__(self, start_method: str, preload: Sequence[str]) -> None:
+        self._context = multiprocessing.get_context(start_method)
+        self._process_class = _PROCESS_CLASSES[start_method]
         self.processes: list[BaseProcess] = []
         if preload:
             self._context.set_forkserver_preload(list(preload))

@@ -47,10 +47,11 @@ def run_service(
     prepare_worker: Callable[[], None] = lambda: None,
     arguments: Sequence[str] | None = None,
     workers: int | None = None,
+    before_threads: Callable[[S], None] = lambda _: None,
 ) -> int:
     """Run a service until SIGTERM or SIGINT. Return the exit code: 0 after a signal, 2 for wrong settings.
 
-    ``workers``: number of worker threads (default: one per core).
+    ``workers``: number of worker threads (default: one per core). ``before_threads`` is the last chance to fork.
     """
     parser = ArgumentParser(
         program, description=describe_settings(description, kind), formatter_class=RawDescriptionHelpFormatter
@@ -60,6 +61,7 @@ def run_service(
     file = parser.parse_args(arguments).settings
     try:
         settings = load_settings(kind, file)
+        before_threads(settings)
         set_up_logging(settings.log_level)
         allow_rules(settings.allow_rules.split(","))
         keep_freed_memory()

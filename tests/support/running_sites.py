@@ -21,6 +21,7 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.studies.site.overview import Overview, StudyView
 from flobc_site.sandbox import find_sandbox_problem
 from tests.support.programs import find_program
+from tests.support.warm_python import warm_up
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_S = 900
@@ -51,6 +52,8 @@ class RunningSites:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.is_warm = True
+        """Whether commands skip their imports. Sites never do."""
         self.processes: dict[str, DetachedProcess] = {}
         self._commands: dict[str, tuple[str, Mapping[str, str]]] = {}
         first = {"PATH": Path(sys.executable).parent, "PYTHONPATH": ROOT}
@@ -64,7 +67,7 @@ class RunningSites:
         try:
             os.write(keyboard, f"{answer}\n".encode())
             done = subprocess.run(
-                command,
+                warm_up(command) if self.is_warm else command,
                 shell=True,
                 cwd=self.folder,
                 env=os.environ | self._environment,

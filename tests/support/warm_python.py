@@ -1,18 +1,37 @@
-"""A launcher for scripts that forks them from a process which has imported their libraries, to save seconds each."""
+"""A stand-in for the program ``python`` that forks from a process which has imported the libraries, to save seconds.
+
+The command is a small client. It hands its arguments, folder, variables and standard streams to the fork, passes on
+signals, and ends as the fork does. Use a real interpreter to test imports, variables that are read at import, or the
+tree of processes.
+"""
 
 # ruff: noqa: PLC0415 - each process imports only what it needs
 
+import functools
 import json
 import os
 import signal
 import socket
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_COMMAND_MODULES = (
+    *(f"flobc.cli.commands.{name}" for name in ("chain", "doctor", "federation", "model", "site", "study", "verify")),
+    "flobc.cli.run_execution",
+    "flobc.cli.study_proposal",
+    "flobc.learning.tasks.own_data",
+    "flobc.ops.doctor",
+    "flobc.studies.results.tables",
+    "flobc.studies.site.study_export",
+    "numba",
+    "sklearn.metrics",
+)
 
 
 @contextmanager
 def warm_python(*modules):
-    """Yield the words of a command that behaves like ``python``."""
+    """Yield the words of a command that behaves like ``python``, with a script or with ``-P -m``."""
     import subprocess
     import tempfile
 
@@ -29,52 +48,97 @@ def warm_python(*modules):
                 server.kill()
 
 
+@functools.cache
+def warm_flobc():
+    """Return the words of a command that behaves like ``flobc``, for as long as this process lives."""
+    import atexit
+
+    stack = ExitStack()
+    atexit.register(stack.close)
+    return (*stack.enter_context(warm_python(*_COMMAND_MODULES)), "-P", "-m", "flobc.cli.main")
+
+
+def warm_up(command):
+    """Return a shell command that uses ``warm_flobc``, if its first word is ``flobc``."""
+    import shlex
+
+    program, _, arguments = command.partition(" ")
+    return f"{shlex.join(warm_flobc())} {arguments}" if program == "flobc" else command
+
+
 def serve(modules):
     import gc
     import pkgutil
-    import runpy
-    import traceback
 
+    gc.disable()
     for name in modules:
         pkgutil.resolve_name(name)
     gc.freeze()
+    gc.enable()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    listener = socket.socket(fileno=0)
-    while (client := listener.accept()[0]) and os.fork():
-        client.close()
+    with socket.socket(fileno=os.dup(0)) as listener:
+        while (client := listener.accept()[0]) and os.fork():
+            client.close()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    (output,) = socket.recv_fds(client, 1, 1)[1]
-    sys.argv, folder, environment = json.loads(client.makefile().readline())
-    os.dup2(output, 1)
-    os.dup2(output, 2)
+    streams = socket.recv_fds(client, 1, 3)[1]
+    requests = client.makefile()
+    arguments, folder, environment = json.loads(requests.readline())
+    if program := os.fork():
+        supervise(program, client, requests)
+    requests.close()
+    client.close()
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
+    run(arguments, folder, environment)
+
+
+def supervise(program, client, requests):
+    """Send the client's signals to the program, and the program's exit code to the client."""
+    import threading
+
+    def pass_on_signals():
+        with suppress(OSError):
+            for number in requests:
+                os.kill(program, int(number))
+            os.kill(program, signal.SIGKILL)
+
+    threading.Thread(target=pass_on_signals, daemon=True).start()
+    with suppress(OSError):
+        client.send(b"%d" % os.waitstatus_to_exitcode(os.waitpid(program, 0)[1]))
+    os._exit(0)
+
+
+def run(arguments, folder, environment):
+    import runpy
+
     sys.stdout.reconfigure(line_buffering=True)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
-    sys.path.insert(0, os.path.dirname(sys.argv[0]))
-    end = os._exit
-    os._exit = lambda code: (report(client, code), end(code))
-    try:
+    sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
+    if arguments[:2] == ["-P", "-m"]:
+        sys.argv = arguments[2:]
+        runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+    else:
+        sys.argv = arguments
+        sys.path.insert(0, os.path.dirname(sys.argv[0]))
         runpy.run_path(sys.argv[0], run_name="__main__")
-    except BaseException:
-        traceback.print_exc()
-        os._exit(1)
-    os._exit(0)
-
-
-def report(client, code):
-    with suppress(OSError):
-        client.send(b"1" if code else b"0")
 
 
 def ask(address, arguments):
     client = socket.socket(socket.AF_UNIX)
     client.connect(address)
-    socket.send_fds(client, [b"."], [1])
+    socket.send_fds(client, [b"."], [0, 1, 2])
     client.sendall(json.dumps([arguments, os.getcwd(), dict(os.environ)]).encode() + b"\n")
-    if not (code := client.recv(1)):
-        os.kill(os.getpid(), signal.SIGKILL)
-    sys.exit(int(code))
+    for number in _SIGNALS:
+        signal.signal(number, lambda received, _: client.send(b"%d\n" % received))
+    code = int(client.recv(16))
+    for number in _SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
+    if code < 0:
+        signal.raise_signal(-code)
+    sys.exit(code)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import tomllib
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from flobc.learning.user_code.importing import (
 from flobc.learning.user_code.task_names import (
     DATA,
     FLOWER,
+    IMAGE_TASKS,
     SCRIPT,
     shipped_names,
     split_flower_name,
@@ -31,6 +33,7 @@ from flobc.learning.user_code.task_names import (
 logger = logging.getLogger(__name__)
 
 PROJECT = "pyproject.toml"
+_TORCH_IMPORT = re.compile(rb"(?m)^\s*(from|import) torch|\bTorchTask\b|\bfederate\(")
 
 
 def find_task_code(text: str, directory: Path | None = None) -> Code | None:
@@ -49,6 +52,17 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
     if name == FLOWER:
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
     return find_code(name, directory) if colon or name.endswith(".py") else None
+
+
+def guess_torch_use(text: str) -> bool:
+    """Guess whether a task will import torch, without running its code. Use this only where a mistake costs time."""
+    try:
+        code = find_task_code(text)
+        if code is None:
+            return text.partition(":")[0] in (*IMAGE_TASKS, DATA)
+        return any(map(_TORCH_IMPORT.search, code.read_files().values()))
+    except UsageError:  # the node that loads the task reports this
+        return False
 
 
 def compute_code_digest(text: str) -> bytes:

@@ -20,12 +20,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import psutil
-
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.errors import FlobcError
+from flobc.extras import has_extra
 from flobc.host.process_memory import collecting_rarely
+from flobc.host.process_pool import can_fork
 from flobc.learning.frameworks.thread_limits import renew_default_generators
+from flobc.learning.user_code.task_code import guess_torch_use
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.protocol.genesis import Genesis
 
@@ -37,12 +38,12 @@ ONE_THREAD = {"OMP_NUM_THREADS": "1"}
 
 @dataclass(frozen=True)
 class Launch:
-    """A service to start: ``python -m program`` with these additional variables. It will import ``modules``."""
+    """A service to start: ``python -m program`` with these additional variables."""
 
     process: DetachedProcess
+    role: str
     program: str
     environment: Mapping[str, str]
-    modules: tuple[str, ...] = ()
 
     @property
     def command(self) -> list[str]:
@@ -87,22 +88,28 @@ def fork_services(parent: int, launches: Sequence[Launch], genesis: Genesis) -> 
     """Start the services as forks, while this process has this ``parent``. Each fork must ``become`` the result."""
     warm_up_trainer(genesis)
     warm_up_validator(genesis)
+    uses_torch = has_extra("torch") and guess_torch_use(genesis.task)
     for launch in launches:
-        for module in launch.modules:
+        for module in _list_modules(launch.role, uses_torch=uses_torch):
             importlib.import_module(module)
         gc.freeze()  # a collection in a service would write to every object, and so copy the shared pages
         if os.getppid() != parent:  # the command was killed, and `flobc down` may have run since
             break
-        if not _can_fork():
+        if not can_fork():
             launch.start_alone()
         elif launch.process.fork() == 0:
             return launch
     return None
 
 
-def _can_fork() -> bool:
-    """Return whether a fork is safe. Other threads may hold locks, and the system libraries of macOS forbid it."""
-    return sys.platform == "linux" and psutil.Process().num_threads() == 1
+def _list_modules(role: str, *, uses_torch: bool) -> tuple[str, ...]:
+    """Return the modules that a service of this role and its workers will import."""
+    modules = [f"flobc_{role}.service", "flobc.runtime.main"]
+    if role == "validator":
+        modules.append("flobc_validator.scoring_worker")
+    if uses_torch and role in ("trainer", "validator"):
+        modules.append("flobc.learning.frameworks.pytorch.task")
+    return tuple(modules)
 
 
 def become(launch: Launch) -> None:

@@ -19,7 +19,6 @@ import functools
 import json
 import logging
 import os
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -195,7 +194,7 @@ def save_names(root: Path, plan: SystemPlan) -> None:
 
 def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes: Sequence[tuple[str, int]]) -> None:
     """Start those of the services, given as role and index, that do not run. Do not wait until they are ready."""
-    ordered = sorted(nodes, key=lambda node: node[0] == "trainer")  # last, so that only they get torch
+    ordered = sorted(nodes, key=lambda node: node[0] in LEARNERS)  # last, so that only they get torch
     start_together([_build_launch(root, settings, plan, *node) for node in ordered], load_genesis(root))
 
 
@@ -207,13 +206,11 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
 def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> Launch:
     attackers = name_attackers(settings.attacks, settings.trainers) if role == "trainer" else {}
     attacks = any(number // plan.trainers_per_process == index for number in attackers)
-    # This process has loaded the task, and so knows whether it uses torch. A wrong guess only costs time.
-    libraries = ("torch",) if role == "trainer" and "torch" in sys.modules else ()
     return Launch(
         get_process(root, role, index),
+        role,
         "flobc.ops.local.attacker" if attacks else f"flobc_{role}",
         _build_environment(root, settings, plan, role, index),
-        (f"flobc_{role}.service", *libraries),
     )
 
 

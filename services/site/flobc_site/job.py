@@ -7,6 +7,7 @@ quote the data; the site decides what of it leaves.
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import logging
 import os
@@ -306,6 +307,7 @@ def main() -> None:
     logging.basicConfig(format="%(message)s")
     logging.getLogger("flobc.script").setLevel(logging.INFO)  # the sandbox keeps no other file with a script's output
     write_atomically(work / CHECK, [Job(given, data).check().model_dump_json().encode()], flush=False)
+    gc.freeze()  # or the exit would spend half a second on the objects of torch
 
 
 if __name__ == "__main__":

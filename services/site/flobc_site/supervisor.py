@@ -67,6 +67,7 @@ from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import decode_document
 from flobc.study_proof.proof import StudyProof, read_proof
 from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
+from flobc_site.on_demand import OnDemandServer
 from flobc_site.study_reader import StudyReader
 
 _LOOK_S = 0.25
@@ -128,7 +129,10 @@ class Supervisor:
 
     def run(self, stopping: threading.Event) -> int:
         """Run the nodes until ``stopping`` is set or one of them ends, and return the exit code."""
+        explorer = OnDemandServer(self._build_launch("explorer"))
         try:
+            if has_extra("explorer"):
+                self._report(explorer=explorer.listen(_choose_address("explorer")))
             with closing(watch_ledgers([str(self._progress.ledger)], self._tls, self._study.genesis, ASKING)) as reader:
                 while not stopping.wait(_LOOK_S):
                     self._require_nodes()
@@ -138,6 +142,7 @@ class Supervisor:
         except Exception as error:  # the export runs the task's own code
             return self.fail(error)
         finally:
+            explorer.close()
             for names in (NODES[:-1], NODES[-1:]):  # the ledger needs Redis until it ends
                 stop_processes([get_node(self._work, name) for name in names])
         return 0
@@ -148,7 +153,7 @@ class Supervisor:
             "DATA": self._work / role,
             "VALIDATORS": ",".join(plan.validators),
             "LEDGERS": self._progress.ledger,
-            "LISTEN": {"validator": plan.listen, "explorer": self._progress.explorer}.get(role, self._progress.ledger),
+            "LISTEN": plan.listen if role == "validator" else self._progress.ledger,
             "ROUNDS": plan.rounds,
             "METRICS": _find_forwarded(f"{role} metrics") or _choose_metrics(role),
         }
@@ -163,15 +168,7 @@ class Supervisor:
             settings["INITIAL_MODEL"] = self._given / MODELS
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
         environment |= self._job.plan.choose_hardware(role)
-        libraries = ("torch",) if role == "trainer" and self._needs_torch() else ()
-        return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service", *libraries))
-
-    def _needs_torch(self) -> bool:
-        """Return whether the trainer and the export should share one import of torch. A wrong guess only costs time."""
-        proposal = self._study.proposed.proposal
-        task = proposal.genesis.task
-        is_named = any(b"torch" in source for source in proposal.files.values())
-        return has_extra("torch") and (is_named or not (proposal.files or task.startswith("synthetic")))
+        return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
 
     def _require_data(self) -> None:
         """Check that the data set is the one to which the site has consented (STUDY-18). **Raises** FlobcError."""
@@ -192,10 +189,6 @@ class Supervisor:
             self._report(height=height)
         if height >= self._plan.rounds and not self._has_result:
             self._export()
-        # Only after the first block, so that the explorer does not delay it.
-        elif height and self._progress.explorer is None and has_extra("explorer"):
-            self._report(explorer=_choose_address("explorer"))
-            self._build_launch("explorer").start_alone()
         elif height and now_s > self._reviewed_s + _REVIEW_S:
             self._reviewed_s = now_s
             if not self._has_result:

@@ -1,6 +1,10 @@
 """The program ``flobc-validator``, also ``python -m flobc_validator``."""
 
+from contextlib import closing
+from functools import partial
+
 from flobc.extras import exiting_without
+from flobc.host.process_pool import PoolFactory
 
 PROGRAM = "flobc-validator"
 
@@ -17,7 +21,15 @@ WORKERS = 8
 
 def main() -> int:
     """Run the validator until a signal stops it, and return the exit code."""
-    return run_service(PROGRAM, DESCRIPTION, ValidatorSettings, traced(PROGRAM, run_validator), workers=WORKERS)
+    with closing(PoolFactory()) as pools:
+        return run_service(
+            PROGRAM,
+            DESCRIPTION,
+            ValidatorSettings,
+            traced(PROGRAM, partial(run_validator, pools=pools)),
+            workers=WORKERS,
+            before_threads=lambda settings: pools.fork(settings.scorers),
+        )
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 import psutil
@@ -18,7 +19,7 @@ from flobc.errors import DataError, FlobcError, TransientError
 from flobc.host.process_memory import (
     collecting_rarely,
 )
-from flobc.host.process_pool import ProcessPool, WorkerDied
+from flobc.host.process_pool import PoolFactory, ProcessPool, WorkerDied
 from flobc.learning.task_api.trigger_results import TriggerResult
 from flobc.node.retention import LINGERING_ROUNDS
 from flobc.ports.telemetry import get_current_trace, within
@@ -69,7 +70,10 @@ class ScoringProcesses:
     are killed. This is safe, because each file that they write is either complete or ignored.
     """
 
-    def __init__(self, settings: ValidatorSettings, genesis: Genesis, metrics: Metrics) -> None:
+    def __init__(
+        self, settings: ValidatorSettings, genesis: Genesis, metrics: Metrics, pools: PoolFactory | None = None
+    ) -> None:
+        self._pools = pools or PoolFactory()
         self._metrics = metrics
         self._settings = settings
         self._genesis = genesis
@@ -211,7 +215,7 @@ class ScoringProcesses:
                 self._pool = self._build_pool()
 
     def _build_pool(self) -> ProcessPool:
-        return ProcessPool(self._settings.scorers, _begin, (self._settings, self._genesis))
+        return self._pools.build(self._settings.scorers, partial(_begin, self._settings, self._genesis))
 
 
 def watch_workers(list_workers: Callable[[], Sequence[int]], loop: EventLoop) -> None:

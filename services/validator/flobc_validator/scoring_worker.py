@@ -25,7 +25,7 @@ from flobc.host.process_memory import (
     release_freed_memory,
 )
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.frameworks.thread_limits import prepare_worker
+from flobc.learning.frameworks.thread_limits import prepare_worker, renew_default_generators
 from flobc.learning.task_api.calls import assign_node
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
@@ -79,6 +79,7 @@ def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
     set_up_logging(settings.log_level)
     sys.stdout = LoggedOutput(sys.stdout)
     sys.stderr = LoggedOutput(sys.stderr, logging.WARNING)
+    renew_default_generators()  # forks would all draw the same numbers
     keep_freed_memory()
     keep_freed_models(4 * genesis.model.size)
     try:

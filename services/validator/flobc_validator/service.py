@@ -27,6 +27,7 @@ from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.errors import UsageError
+from flobc.host.process_pool import PoolFactory
 from flobc.learning.user_code.plugins import require_rules
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.chain_followers import Environment, LiveFollower
@@ -78,13 +79,13 @@ def _load_chain(settings: ValidatorSettings) -> tuple[ServiceChain, ValidatorSet
     """Return the chain, and the settings with their number of shards. **Raises** UsageError for other code."""
     chain = load_chain(settings)
     genesis = chain.genesis
-    # Now, because the scoring processes start after the first messages are sent.
+    # Now, because a scoring process reports other code only after the first messages are sent.
     validate_same_code(genesis.task, genesis.code)
     require_rules(genesis.params)
     return chain, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
 
 
-def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
+def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFactory | None = None) -> None:
     """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     chain, settings = _load_chain(settings)
     genesis = chain.genesis
@@ -95,7 +96,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     snapshots = Snapshots(settings.data / "snapshot", loop)
     snapshot = snapshots.load(get_chain_id(genesis))
     announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
-    scorer = ScoringProcesses(settings, genesis, loop.metrics)
+    scorer = ScoringProcesses(settings, genesis, loop.metrics, pools)
     loop.on_stop.append(scorer.close)
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
     name = chain.name_node("validator", identity.public_key, settings.index)

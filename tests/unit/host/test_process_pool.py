@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from flobc.host.process_pool import ProcessPool, WorkerDied
-from tests.support.waiting import wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 
 def test_an_exception_is_raised_in_the_caller_and_the_pool_goes_on() -> None:
@@ -60,6 +60,31 @@ def test_the_worker_of_a_script_without_a_guard_ends_with_it(tmp_path: Path, pre
         worker = psutil.Process(int(parent.stdout.readline()))
         parent.kill()
     wait_until(lambda: has_ended(worker))
+
+
+FORKING = """
+import functools, os, sys, threading
+from flobc.host.process_pool import PoolFactory
+sys.inherited = True
+LOOK = "hasattr(__import__('sys'), 'inherited'), __import__('os').getcwd()"
+pools = PoolFactory()
+if sys.argv[1] == "after a thread":
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+pools.fork(2)
+for _ in range(int(sys.argv[2])):
+    with pools.build(2, functools.partial(os.chdir, "/")) as pool:
+        print(*pool.call(eval, LOOK))
+pools.close()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
+@pytest.mark.parametrize(
+    ("when", "pools"), [("first", ["True /", "False /"]), ("after a thread", ["False /"]), ("first", [])]
+)
+def test_only_the_first_pool_is_forked_and_only_without_threads(when: str, pools: list[str]) -> None:
+    command = [sys.executable, "-c", FORKING, when, str(len(pools))]
+    assert subprocess.check_output(command, text=True, timeout=PATIENCE_S).splitlines() == pools
 
 
 def has_ended(process: psutil.Process) -> bool:
