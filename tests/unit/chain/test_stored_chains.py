@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import flobc
-from flobc.adapters.grpc import servicers
+from flobc.adapters.grpc import ledger_server
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
@@ -126,7 +126,7 @@ def test_another_protocol_version_is_one_sentence(
 
 
 def test_ledgers_of_another_protocol_version_are_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(servicers, "encode", lambda _: (PROTOCOL_VERSION + 1).to_bytes(2) + b"another layout")
+    monkeypatch.setattr(ledger_server, "encode", lambda _: (PROTOCOL_VERSION + 1).to_bytes(2) + b"another layout")
     stores = ServedChain()
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     address = server.start("127.0.0.1:0")
