@@ -8,16 +8,18 @@ from __future__ import annotations
 import fcntl
 from pathlib import Path
 
-from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.numerics.kernel_cache import open_kernel_cache
-from flobc.preparation.genesis_builder import prepare_chain
-from flobc.preparation.resolve import resolve
-from flobc.protocol.parameter_fields import CODECS
-from flobc.protocol.params import OPTIMIZERS, RULES
 
 
 def compile_kernels() -> None:
     """Compile what nodes would otherwise compile when they start."""
+    # Each start of a site runs this program, which mostly finds nothing to do.
+    from flobc.node.warm_up import warm_up_trainer, warm_up_validator  # noqa: PLC0415
+    from flobc.preparation.genesis_builder import prepare_chain  # noqa: PLC0415
+    from flobc.preparation.resolve import resolve  # noqa: PLC0415
+    from flobc.protocol.parameter_fields import CODECS  # noqa: PLC0415
+    from flobc.protocol.params import OPTIMIZERS, RULES  # noqa: PLC0415
+
     choices = [
         *({"codec": codec, "scoring": scoring} for codec in CODECS for scoring in ("joint", "alone")),
         *({"aggregator": rule} for rule in RULES),

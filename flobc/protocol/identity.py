@@ -122,8 +122,9 @@ def _convert(key: PublicKey) -> bytes:
     return crypto_sign_ed25519_pk_to_curve25519(key)
 
 
+@lru_cache(maxsize=4096)
 def is_valid_public_key(key: bytes) -> bool:
-    """Return whether ``validate_public_key`` accepts a key."""
+    """Return whether ``validate_public_key`` accepts a key. The check costs as much as that of a signature."""
     return len(key) == PUBLIC_KEY_BYTES and crypto_core_ed25519_is_valid_point(key)
 
 

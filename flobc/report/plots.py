@@ -127,6 +127,7 @@ def save(figure: Figure, kind: str) -> bytes:
 def _write(figure: Figure, path: Path) -> None:
     for kind in ("png", "svg"):
         write_atomically(path.with_name(f"{path.name}.{kind}"), [save(figure, kind)])
+        figure.set_layout_engine(None)  # keep this layout; finding it takes longer than drawing
 
 
 def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:

@@ -96,6 +96,7 @@ def _find_names(_module_count: int) -> list[tuple[dict[str, Any], str, object, o
     return [
         (namespace, name, value, wrappers[id(value)])
         for namespace in namespaces
+        if not wrappers.keys().isdisjoint(map(id, list(namespace.values())))  # quickly skips thousands of modules
         for name, value in namespace.copy().items()
         if id(value) in wrappers
     ]

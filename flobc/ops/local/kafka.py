@@ -147,6 +147,9 @@ socket.send.buffer.bytes=-1
 socket.receive.buffer.bytes=-1
 auto.create.topics.enable=false
 log.retention.check.interval.ms=10000
+# By default, an idle controller writes two empty records a second, and the log cleaner allocates 128 MiB.
+metadata.max.idle.interval.ms=0
+log.cleaner.dedupe.buffer.size=4194304
 """
 
 
