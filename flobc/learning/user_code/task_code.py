@@ -33,7 +33,9 @@ from flobc.learning.user_code.task_names import (
 logger = logging.getLogger(__name__)
 
 PROJECT = "pyproject.toml"
-_TORCH_IMPORT = re.compile(rb"(?m)^\s*(from|import) torch|\bTorchTask\b|\bfederate\(")
+_TORCH_IMPORT = re.compile(
+    rb"(?m)^ *(from|import) (torch|transformers|lightning|timm)|\b(TorchTask|build_hugging_face_task|federate)\("
+)
 
 
 def find_task_code(text: str, directory: Path | None = None) -> Code | None:

@@ -13,7 +13,7 @@ import pytest
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.tasks.registry import get_agreed_task
-from flobc.learning.user_code.task_code import compute_code_digest, find_task_code, validate_same_code
+from flobc.learning.user_code.task_code import compute_code_digest, find_task_code, guess_torch_use, validate_same_code
 from flobc.preparation.resolve import resolve
 from flobc.protocol.genesis import validate_genesis
 from tests.support.dialogue import build_genesis
@@ -174,3 +174,17 @@ def test_invalid_path_outside_the_data(name):
         get_agreed_task(f"data:{name}", b"")
     with pytest.raises(UsageError, match="outside their data"):
         resolve({"task": f"data:{name}"}, purpose="system")
+
+
+@pytest.mark.parametrize(
+    ("task", "uses_torch"),
+    [
+        ("digits:mlp", True),
+        ("synthetic", False),
+        ("examples.language_model:task", True),
+        ("examples.numpy_task:task", False),  # its docstring mentions torch
+        ("script:no-file", False),
+    ],
+)
+def test_the_launcher_guesses_which_tasks_use_torch(task: str, uses_torch: bool) -> None:
+    assert guess_torch_use(task) == uses_torch
