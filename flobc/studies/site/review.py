@@ -30,7 +30,7 @@ from flobc.preparation.resolve import describe_params, describe_training
 from flobc.protocol.genesis import has_scores
 from flobc.protocol.params import PICO, ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
-from flobc.protocol.update_protection import MASKED, get_protection
+from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import compute_trainer_budget
@@ -422,7 +422,7 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
         yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible)}"
         yield "shares of masks go to", validators
     else:
-        is_encrypted = params.payloads == "encrypted"
+        is_encrypted = get_protection(params) is ENCRYPTED
         yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
     published = "scores" if has_scores(proposal.genesis) else "metrics"
     yield f"{published} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
