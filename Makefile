@@ -3,8 +3,10 @@
 # VENV=DIR uses your own environment, which is then left as it is.
 VENV ?= .venv
 PYTHON ?= python3
-# The number of processes that run tests. Tests also wait, so three processes fill two cores.
-WORKERS ?= 3
+# The number of processes that run tests. Each collects all tests, so there are no more than two cores need: the quick
+# tests fill a core, and those with servers also wait.
+test: WORKERS ?= 2
+test-slow: WORKERS ?= 3
 # SKIPS=FILE fails on each skipped test that the file does not list, and prints what the test files cost.
 SKIPS ?=
 ARGS ?=
@@ -65,7 +67,7 @@ PYTEST_OPTIONS = $(if $(SKIPS),--allowed-skips=$(SKIPS) --costs=build/costs/$@.t
 PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest
 
 # worksteal gives each process whole files, so fixtures are built once, and no process idles at the end.
-test: $(READY) ## the quick tests, about 3 minutes on 2 cores: make test ARGS="tests/unit -x"
+test: $(READY) ## the quick tests, about 5 minutes on 2 cores: make test ARGS="tests/unit -x"
 	@$(PYTEST) -n $(WORKERS) --dist worksteal -m "not slow" --hypothesis-profile quick $(PYTEST_OPTIONS)
 
 # loadfile starts the servers of a file once.
@@ -96,7 +98,7 @@ test-newest: $(READY) ## whether FLoBC installs beside the newest releases of ot
 	@$(PYTEST) -m newest tests/unit/test_installation.py $(PYTEST_OPTIONS)
 
 soak: $(READY) ## the long forms of the fault tests and tutorials, for hours; FILES=... chooses test files
-	@$(PYTEST) -s -o faulthandler_timeout=10800 -m soak $(or $(FILES),tests/e2e tests/integration tests/property) $(PYTEST_OPTIONS)
+	@FLOBC_TEST_COLD=1 $(PYTEST) -s -o faulthandler_timeout=10800 -m soak $(or $(FILES),tests/e2e tests/integration tests/property) $(PYTEST_OPTIONS)
 
 zoo: $(READY) ## train every model of docs/reference/tested-models.md; installs their libraries
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt

@@ -2,7 +2,9 @@
 
 import gc
 import os
+import re
 from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -10,10 +12,11 @@ from hypothesis import HealthCheck, settings
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
 
-pytest_plugins = ["tests.support.costs", "tests.support.skips"]
+pytest_plugins = ["tests.support.costs", "tests.support.rotation", "tests.support.skips"]
 
 MARKED_FOLDERS = ("cluster", "e2e", "integration")
 LONGEST_FIRST = {"integration": 0, "e2e": 1, "zoo": 2}
+_ALL_SLOW = re.compile(r"(?m)^pytestmark = .*pytest\.mark\.slow")
 COLLECT_AFTER = 100_000
 """New objects between two garbage collections, as in the program ``flobc``."""
 
@@ -53,6 +56,15 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(COLLECT_AFTER)
         gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """``make test`` does not import files that have no test for it. ``make test-slow`` imports all."""
+    if config.option.markexpr != "not slow" or not collection_path.match("test_*.py"):
+        return None
+    if collection_path.parent.name in ("cluster", "zoo") or _ALL_SLOW.search(collection_path.read_text()):
+        return True
+    return None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

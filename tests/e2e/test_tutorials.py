@@ -6,14 +6,16 @@ import faulthandler
 import json
 import re
 import shlex
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from bench.tutorials.pages import Outcome, execute, find_outcome, follow, list_commands, read_metric
 from flobc.cli.main import main
+from tests.support.warm_python import warm_up
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.tutorial]
 
 
 def shorten(name, rounds, steps):
@@ -21,6 +23,10 @@ def shorten(name, rounds, steps):
     return [
         re.sub(r"--rounds \d+ --steps \d+", f"--rounds {rounds} --steps {steps}", each) for each in list_commands(name)
     ]
+
+
+def execute_warm(command, folder):
+    return replace(execute(warm_up(command), folder), command=command)
 
 
 @pytest.fixture
@@ -41,7 +47,7 @@ def execute_cheaply(request, monkeypatch, capfd):
 
 def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path):
     commands = [each.replace("flobc run", "flobc run --task-noise seeded") for each in shorten("segmentation", 2, 30)]
-    run = find_outcome(follow(commands, tmp_path), "flobc run")
+    run = find_outcome(follow(commands, tmp_path, execute_warm), "flobc run")
     results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
     pictures = json.loads((run.folder / "run" / "masks.json").read_text())["pictures"]
     assert [row["site"] for row in results] == list(pictures) == ["north", "south", "west"]
@@ -52,7 +58,7 @@ def test_three_sites_find_the_brain_and_the_report_shows_their_masks(tmp_path):
 
 
 def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
-    outcomes = follow(list_commands("hospitals"), tmp_path)
+    outcomes = follow(list_commands("hospitals"), tmp_path, execute_warm)
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "roc_auc") > 0.85
     assert "does not fit" not in run.output
