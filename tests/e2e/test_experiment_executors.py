@@ -26,7 +26,7 @@ WITHOUT_CHARTS = TINY[: TINY.index("    charts:")]
 @pytest.mark.slow
 def test_an_executor_gives_the_same_records(tmp_path: Path) -> None:
     """The task uses torch, whose random generator two threads would share."""
-    file = write(tmp_path, WITHOUT_CHARTS.replace("examples.numpy_task:task", "digits"))
+    file = write(tmp_path, WITHOUT_CHARTS.replace("examples.numpy_task:task", "digits:mlp"))
     assert main(["experiment", file, "--out", str(tmp_path / "here"), "--workers", "1"]) == 0
     with ThreadPoolExecutor(2) as executor:
         run_experiment(load_experiment(file), tmp_path / "there", executor=executor)

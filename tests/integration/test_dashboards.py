@@ -179,7 +179,7 @@ def test_dashboards_and_alerts_follow_a_changing_chain(system: WholeSystem, prom
 
     def wait_for_dashboards(ratio: str, stopped: int, changes: int) -> None:
         def is_shown() -> bool:
-            time.sleep(0.5)  # Prometheus scrapes once a second
+            time.sleep(0.5)  # Prometheus has nothing new sooner
             return (
                 discover(system, prometheus)
                 and read_panel(prometheus, "Trainers to validators", "ratio").keys() == {ratio}
@@ -211,7 +211,7 @@ def test_a_load_test_s_phases_are_annotations(system: WholeSystem, prometheus: P
     annotations = [each for path in DASHBOARDS for each in json.loads(path.read_text())["annotations"]["list"]]
 
     def is_shown(*expected: tuple[str, str, str]) -> bool:
-        time.sleep(0.5)  # Prometheus scrapes once a second
+        time.sleep(0.5)  # Prometheus has nothing new sooner
         return list(expected) * len(DASHBOARDS) == [
             (each["name"], one["metric"]["ratio"], one["metric"]["phase"])
             for each in annotations
@@ -261,18 +261,22 @@ def test_nobody_is_alarmed_by_a_healthy_system(system: WholeSystem, prometheus: 
     assert list_alerts(prometheus, "firing") == {"EvidenceRecorded"}
 
 
-def test_alerts_fire_for_what_is_killed_and_end_when_it_is_back(system: WholeSystem, tmp_path: Path) -> None:
+def test_alerts_fire_for_what_is_killed_and_end_when_it_is_back(
+    system: WholeSystem, prometheus: Prometheus, tmp_path: Path
+) -> None:
     """The short form of ``test_alerts.py``. A second Prometheus has the chart's rules with shorter times."""
     causes = {"validator-3": {"TargetDown", "QuorumAtRisk"}, "redis": {"RedisDown", "LedgerWriteErrors"}}
+    for role in ROLES:  # answering one Prometheus is already most of a service's work
+        prometheus.set_targets(role, {})
     rules = write_hastened(RULES, tmp_path)
-    with running_prometheus(tmp_path / "server", dict.fromkeys(ROLES, ()), LABELS, rules) as prometheus:
+    with running_prometheus(tmp_path / "server", dict.fromkeys(ROLES, ()), LABELS, rules) as hastened:
 
         def is_calm() -> bool:
-            return discover(system, prometheus) and not set.union(*causes.values()) & prometheus.list_firing()
+            return discover(system, hastened) and not set.union(*causes.values()) & hastened.list_firing()
 
         system.wait_until("no alert", is_calm)
         for name, alerts in causes.items():
             system.kill(name)
-            system.wait_until(f"{alerts} fire", lambda alerts=alerts: alerts <= prometheus.list_firing())
+            system.wait_until(f"{alerts} fire", lambda alerts=alerts: alerts <= hastened.list_firing())
         system.restart()
         system.wait_until("the alerts end", is_calm)

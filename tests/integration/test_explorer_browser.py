@@ -19,11 +19,10 @@ from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import _Entry, get_prefix
 from flobc.chain.run_directory import load_genesis
-from flobc.cli.main import main
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import decode, encode
 from tests.support.browser import DESK, PHONE, list_serious_findings, open_browser, open_page
-from tests.support.system import OPTIONS, WholeSystem, running
+from tests.support.system import OPTIONS, WholeSystem, whole_system
 
 pytestmark = pytest.mark.slow
 
@@ -35,15 +34,10 @@ expect.set_options(timeout=PATIENCE_MS)
 
 
 @pytest.fixture(scope="module")
-def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
+def system(tmp_path_factory: pytest.TempPathFactory, kafka_address: str) -> Iterator[WholeSystem]:
     """A system as ``flobc up`` starts it, explorer included."""
-    actual = WholeSystem(tmp_path_factory.mktemp("explored") / "chain", ledgers=1)
-    arguments = ["up", "--dir", str(actual.root), *OPTIONS, "--quiet"]
-
-    def start() -> None:
-        assert main(arguments) == 0
-
-    with running(actual, start):
+    root = tmp_path_factory.mktemp("explored") / "chain"
+    with whole_system(root, (*OPTIONS, "--validators", "2"), ledgers=1, explorer=True, kafka=kafka_address) as actual:
         actual.wait_for_height(5)
         yield actual
 

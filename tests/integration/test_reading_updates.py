@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], kafka_address: str
 ) -> None:
     """PRIV-8 to PRIV-11"""
     auditor = create_key_file(tmp_path / "auditor")
@@ -26,7 +26,7 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
         code = main(["verify", "--full", "--json", *arguments])
         return code, json.loads(capsys.readouterr().out)
 
-    with whole_system(tmp_path / "chain") as system:
+    with whole_system(tmp_path / "chain", ledgers=1, kafka=kafka_address) as system:
         place = str(system.root)
         system.wait_for_blocks(4)
         grant = [

@@ -18,6 +18,8 @@ from flobc.chain.local_system_directory import load_plan
 from flobc.cli.main import main
 from flobc.ops.load_test.measurement import MEASUREMENTS
 from flobc.ops.local.system import INVITATION
+from tests.support import warm_launcher
+from tests.support.costs import count_system
 from tests.support.programs import require_kafka, require_redis
 from tests.support.system import PATIENCE_S, WholeSystem, running, whole_system
 
@@ -93,13 +95,17 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
         assert list_running(system) == []
 
 
-def test_a_load_test_and_its_going_on(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_load_test_and_its_going_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Up and down on one chain; no update is lost or counted twice (ROUND-12); what is measured stays."""
     plan, out = tmp_path / "plan.yaml", tmp_path / "out"
     plan.write_text(PLAN.replace("repeats: 1", "repeats: 2").replace("2, validators: 1", "2, validators: 2") + SYSTEM)
     command = ["ops", "load-test", str(plan), "--out", str(out), "--json", "--quiet"]
     require_kafka()
     require_redis()
+    count_system()
+    monkeypatch.setattr("flobc.ops.local.system.start_together", warm_launcher.start_together)
     assert main(command) == 0
     data = json.loads(capsys.readouterr().out)
     assert [point["ratio"] for point in data["points"]] == ["1:1", "2:2"]

@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 import uuid
 from contextlib import ExitStack
 
@@ -19,9 +18,11 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
 from flobc.protocol.encoding import encode
 from flobc.studies.rules.consent import derive_node_seed
+from tests.support.costs import count_system
 from tests.support.studies import FEDERATION, KEYS
 from tests.support.study_chain import CONSENTED, ROUNDS, start_study
 from tests.support.waiting import PATIENCE_S, wait_until
+from tests.support.warm_launcher import warm_services
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -43,6 +44,7 @@ def write_study(folder):
 
 
 def test_services_run_a_study(tmp_path, kafka_address, redis_address, capsys):
+    count_system()
     write_study(tmp_path)
     ledger, explorer, *validators = (f"{HOST}:{find_free_port(HOST)}" for _ in range(5))
     common = {"genesis": "genesis", "study": "study.json", "kafka": kafka_address, "redis": redis_address}
@@ -54,7 +56,7 @@ def test_services_run_a_study(tmp_path, kafka_address, redis_address, capsys):
             settings = {**common, "data": node, "key": f"{node}.key", "rounds": ROUNDS + 5, **own}
             variables = os.environ | {f"FLOBC_{key.upper()}": str(value) for key, value in settings.items()}
             log = running.enter_context((tmp_path / f"{node}.log").open("wb"))
-            process = subprocess.Popen([sys.executable, "-m", f"flobc_{role}"], cwd=tmp_path, env=variables, stderr=log)
+            process = subprocess.Popen([*warm_services(), f"flobc_{role}"], cwd=tmp_path, env=variables, stderr=log)
             running.callback(process.wait, PATIENCE_S)
             running.callback(process.terminate)
 

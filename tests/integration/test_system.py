@@ -17,7 +17,7 @@ from flobc import verify
 from flobc.adapters.grpc import is_serving
 from flobc.cli.main import main
 from flobc.errors import TransientError
-from tests.support.system import TASK, TRAINERS, WholeSystem, whole_system
+from tests.support.system import TASK, TRAINERS, WholeSystem, running, whole_system
 
 MOVING_BLOCKS = 3
 """So many more blocks show that the chain has not merely finished what was under way."""
@@ -26,15 +26,16 @@ TRAINER_NAMES = tuple(f"trainer-{index}" for index in range(TRAINERS))
 
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    with whole_system(tmp_path_factory.mktemp("system") / "chain") as running:
-        running.wait_for_blocks(MOVING_BLOCKS)
-        yield running
+    with whole_system(tmp_path_factory.mktemp("system") / "chain") as started:
+        started.wait_for_blocks(MOVING_BLOCKS)
+        yield started
 
 
 def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(tmp_path: Path) -> None:
     """Every service and server once. No deadline can pass, so the speed of the machine does not matter."""
     options = ("--task", "examples.numpy_task:task", "--trainers", "1", "--validators", "1", "--rounds", "2")
-    with whole_system(tmp_path / "chain", (*options, "--round-timeout", "3600s"), ledgers=1) as system:
+    system = WholeSystem(tmp_path / "chain", (*options, "--round-timeout", "3600s"), ledgers=1)
+    with running(system, system.up_like_a_user):
         system.wait_for_height(2)
         ((_, head),) = system.read_heads()
     report = verify(system.root, full=True)  # from Kafka's files
@@ -91,7 +92,9 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
 
 
 @pytest.mark.slow
-def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tmp_path: Path) -> None:
+def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(
+    tmp_path: Path, kafka_address: str
+) -> None:
     def waits_for_deadline() -> bool:
         with suppress(TransientError):
             state = system.read_state()
@@ -111,7 +114,10 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tm
         "6s",
         "--barrier-only-at-timeout",
     )
-    with whole_system(tmp_path / "chain", options, ledgers=1) as system, system.paused("trainer-0"):
+    with (
+        whole_system(tmp_path / "chain", options, ledgers=1, kafka=kafka_address) as system,
+        system.paused("trainer-0"),
+    ):
         system.advance_until("a round with only one update", waits_for_deadline)
         with system.paused("trainer-1"):
             ((height, _),) = system.wait_for_agreement()

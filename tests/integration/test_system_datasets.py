@@ -32,12 +32,12 @@ task = TorchTask("workers", lambda: torch.nn.Linear(4, 4), load, TrainSettings(b
 """
 
 
-def test_services_read_with_the_workers_of_a_data_loader(tmp_path: Path) -> None:
+def test_services_read_with_the_workers_of_a_data_loader(tmp_path: Path, kafka_address: str) -> None:
     file = tmp_path / "code" / "loader_task.py"
     file.parent.mkdir()
     file.write_text(TASK.format(folder=str(tmp_path)))
     options = ["--task", str(file), "--trainers", "1", "--validators", "1", "--rounds", "2"]
-    with whole_system(tmp_path / "system", options, ledgers=1) as system:
+    with whole_system(tmp_path / "system", options, ledgers=1, kafka=kafka_address) as system:
         system.wait_for_height(2)
         with closing(open_chain(system.root)) as reader:
             block = reader.block(2)

@@ -36,11 +36,13 @@ OPTIONS = (
     ],
 )
 def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
-    seed: int, trainers: int, updates: int, deaths: int, max_at_once: int, tmp_path: Path
+    seed: int, trainers: int, updates: int, deaths: int, max_at_once: int, tmp_path: Path, kafka_address: str
 ) -> None:
     """ROUND-2, ROUND-3, ROUND-9, ROUND-12, SYNC-11: what "vanished" means is written at ``DeliveryStatus``."""
     with (
-        whole_system(tmp_path / "chain", (*OPTIONS, "--trainers", str(trainers)), LEDGERS) as system,
+        whole_system(
+            tmp_path / "chain", (*OPTIONS, "--trainers", str(trainers)), LEDGERS, kafka=kafka_address
+        ) as system,
         system.moving() if updates >= MANY_UPDATES else nullcontext(),
     ):
         kills = kill_until(system, updates, deaths, max_at_once, random.Random(seed))

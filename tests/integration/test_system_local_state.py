@@ -16,9 +16,11 @@ BLOCKS = 3
 """One block may come from an update of the killed process, and another may be on its way to the ledger."""
 
 
-def test_a_killed_trainer_continues_with_its_state_and_counts_each_round_once(tmp_path: Path) -> None:
+def test_a_killed_trainer_continues_with_its_state_and_counts_each_round_once(
+    tmp_path: Path, kafka_address: str
+) -> None:
     """Every block needs the only trainer, so its state must have every round."""
-    with whole_system(tmp_path / "chain", OPTIONS, ledgers=1) as system, system.moving():
+    with whole_system(tmp_path / "chain", OPTIONS, ledgers=1, kafka=kafka_address) as system, system.moving():
         processes = []
         for number in range(3):
             if number:

@@ -14,6 +14,7 @@ from bench.tutorials.pages import ROOT, execute, list_commands, read_metric
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from tests.support.system import whole_system
+from tests.support.warm_python import warm_up
 
 pytestmark = pytest.mark.slow
 
@@ -28,9 +29,10 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.tutorial
 def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
     assert sum(len(text.splitlines()) for text in FILES.values()) < 60
-    run, _, verified, _ = (execute(command, folder) for command in list_commands("attack-and-rule"))
+    run, _, verified, _ = (execute(warm_up(command), folder) for command in list_commands("attack-and-rule"))
     assert read_metric(run, "accuracy") > 0.85
     assert "10 recomputed" in verified.output
     rows = csv.DictReader((folder / "results" / "report.csv").read_text().splitlines())
@@ -40,11 +42,15 @@ def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
     assert "my rule" in "".join(path.read_text() for path in (folder / "results").rglob("*.svg"))
 
 
-def test_services_use_the_tutorials_attack_and_rule(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_services_use_the_tutorials_attack_and_rule(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, kafka_address: str
+) -> None:
     """CHAIN-32, CHAIN-33, AGG-36."""
     monkeypatch.chdir(folder)
     [line] = re.findall(r"(?m)^flobc up --dir system (.*)$", PAGE)
-    with whole_system(folder / "system", [*shlex.split(line), "--rounds", "3"], ledgers=1) as system:
+    with whole_system(
+        folder / "system", [*shlex.split(line), "--rounds", "3"], ledgers=1, kafka=kafka_address
+    ) as system:
         system.wait_for_height(3, 400)
         [attacker] = find_annotations(system.root).attacks
         with closing(open_chain(system.root)) as reader:

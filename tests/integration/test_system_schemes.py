@@ -31,19 +31,19 @@ LONG_S = 400.0
         *(pytest.param("digits", scheme, marks=pytest.mark.soak) for scheme in ("bsp", "ssp", "bap")),
     ],
 )
-def test_ten_rounds_end_with_one_head(task: str, scheme: str, tmp_path: Path) -> None:
+def test_ten_rounds_end_with_one_head(task: str, scheme: str, tmp_path: Path, kafka_address: str) -> None:
     """CHAIN-10, ROUND-15, ROUND-16: whoever reads the log has the same chain, as processes or in one."""
-    run_rounds(tmp_path, ("--task", task, "--sync", scheme, *MEMBERS))
+    run_rounds(tmp_path, ("--task", task, "--sync", scheme, *MEMBERS), kafka_address)
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
-def test_ten_rounds_of_fashion_mnist_end_with_one_head(scheme: str, tmp_path: Path) -> None:
-    run_rounds(tmp_path, ("--task", "fashion-mnist", "--sync", scheme, *MEMBERS))
+def test_ten_rounds_of_fashion_mnist_end_with_one_head(scheme: str, tmp_path: Path, kafka_address: str) -> None:
+    run_rounds(tmp_path, ("--task", "fashion-mnist", "--sync", scheme, *MEMBERS), kafka_address)
 
 
-def run_rounds(place: Path, options: Sequence[str]) -> None:
-    with whole_system(place / "chain", options, LEDGERS) as system:
+def run_rounds(place: Path, options: Sequence[str], kafka_address: str) -> None:
+    with whole_system(place / "chain", options, LEDGERS, kafka=kafka_address) as system:
         system.wait_for_height(ROUNDS, LONG_S)
         export = place / "chain.zip"
         with system.paused(*system.list_names("trainer")):

@@ -31,7 +31,9 @@ case $FLOBC_SCRIPT_ROLE-$FLOBC_SCRIPT_INDEX in
 trainer-0)
     ip netns exec {hosts[1]} $on_two_hosts --node-rank 1 "$1" /not/shared "${{@:3}}" &
     exec ip netns exec {hosts[0]} $on_two_hosts --node-rank 0 "$@";;
-trainer-*) GLOO_SOCKET_IFNAME=lo exec torchrun --standalone --local-addr 127.0.0.1 --nproc-per-node 2 "$@";;
+trainer-*)
+    export GLOO_SOCKET_IFNAME=lo
+    exec torchrun --standalone --local-addr 127.0.0.1 --nproc-per-node 2 --no-python {python} "$@";;
 *) exec {python} "$@";;
 esac
 """
@@ -64,13 +66,19 @@ def count_updates(system):
         return len(reader.block(reader.height).body.headers)
 
 
-def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_killed(hosts, tmp_path, monkeypatch):
+def test_scripts_with_two_ranks_train_one_chain_and_return_after_a_rank_is_killed(
+    hosts, tmp_path, monkeypatch, kafka_address
+):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("FLOBC_LAUNCHER", "bash launcher.sh")
     Path("paused").touch()
-    with warm_python("transformers:Trainer", "transformers:LlamaForCausalLM") as python:
+    with warm_python(
+        "transformers:Trainer", "transformers:LlamaForCausalLM", "flobc.learning.frameworks.script.exchange"
+    ) as python:
         Path("launcher.sh").write_text(LAUNCHER.format(hosts=hosts, python=shlex.join(python)))
-        with whole_system(tmp_path / "system", ("--task", TASK, *OPTIONS.split()), ledgers=1) as system:
+        with whole_system(
+            tmp_path / "system", ("--task", TASK, *OPTIONS.split()), ledgers=1, kafka=kafka_address
+        ) as system:
             system.wait_until("six ranks at their first step", lambda: len(list(Path().glob("waiting-*"))) == 6, 280)
             ranks = [list_ranks(system, f"trainer-{index}") for index in range(3)]
             assert list(map(len, ranks)) == [2, 2, 2]

@@ -31,8 +31,8 @@ MOVING_BLOCKS = 3
 
 
 @pytest.fixture(scope="module")
-def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    with whole_system(tmp_path_factory.mktemp("sparse") / "chain", OPTIONS, ledgers=1) as running:
+def system(tmp_path_factory: pytest.TempPathFactory, kafka_address: str) -> Iterator[WholeSystem]:
+    with whole_system(tmp_path_factory.mktemp("sparse") / "chain", OPTIONS, ledgers=1, kafka=kafka_address) as running:
         running.wait_for_blocks(MOVING_BLOCKS)
         yield running
 

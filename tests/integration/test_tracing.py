@@ -27,8 +27,10 @@ COPIES = 5
 
 
 @pytest.fixture(scope="module")
-def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
-    with whole_system(tmp_path_factory.mktemp("traced") / "chain", (*OPTIONS, "--traces")) as running:
+def system(tmp_path_factory: pytest.TempPathFactory, kafka_address: str) -> Iterator[WholeSystem]:
+    with whole_system(
+        tmp_path_factory.mktemp("traced") / "chain", (*OPTIONS, "--traces"), kafka=kafka_address
+    ) as running:
         yield running
 
 

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import functools
+import json
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+# Helm is written in Go, whose garbage collector would take a third of the time of each rendering.
+os.environ.setdefault("GOGC", "800")
 helm = pytest.importorskip("helm_python", reason="needs helm-python-sdk")
 yaml = pytest.importorskip("yaml", reason="needs pyyaml")
 
@@ -20,6 +24,8 @@ EXAMPLES = {path.name.removesuffix("-values.yaml"): path for path in sorted((CHA
 }
 """Values files that are tried: those beside the chart, and those of ``k8s/``."""
 
+LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+"""libyaml is ten times faster, but PyYAML may have been built without it."""
 Item = dict[str, Any]
 JOBS = ("genesis", "reconfiguration", "check", "scale", "archive", "test")
 
@@ -29,18 +35,22 @@ def load_chart() -> Any:
     return helm.Chart.load(str(CHART))
 
 
+@functools.cache
+def _render_once(values: str, name: str, namespace: str) -> dict[str, str]:
+    return load_chart().render(json.loads(values), name=name, namespace=namespace)
+
+
 def render_files(values: Item, name: str = "r1", namespace: str = "prod") -> dict[str, str]:
     """Return what each template becomes. **Raises** HelmError for values that are refused."""
-    actual: dict[str, str] = load_chart().render(values, name=name, namespace=namespace)
+    actual = _render_once(json.dumps(values, sort_keys=True), name, namespace)
     return {path.removeprefix("flobc/templates/"): text for path, text in actual.items()}
 
 
 def render(values: Item, name: str = "r1") -> list[Item]:
     """Return every object."""
     files = render_files(values, name)
-    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     texts = [text for path, text in files.items() if path.endswith(".yaml")]
-    return [item for text in texts for item in yaml.load_all(text, loader) if item]
+    return [item for text in texts for item in yaml.load_all(text, LOADER) if item]
 
 
 @functools.cache

@@ -32,7 +32,8 @@ class ExternalSystem(WholeSystem):
     def start(self, *roles: str, **addresses: Any) -> None:
         """Start the services of these roles. ``addresses`` replace fields of the plan, for these services only."""
         plan = replace(self.plan, **addresses)
-        start_nodes(self.root, self._settings, plan, [node for node in self.plan.list_nodes() if node[0] in roles])
+        with self.starting_cheaply():
+            start_nodes(self.root, self._settings, plan, [node for node in self.plan.list_nodes() if node[0] in roles])
 
     def list_service_ids(self) -> dict[str, int | None]:
         """The process id of each service, or None if it has ended."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -35,8 +34,8 @@ from tests.support.proxy import Proxy
 from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
 from tests.support.topics import keep_trying
 
-CHUNK_SIZE = 1_000
-"""Coordinates in a chunk: an update has forty of them, which the task lets travel in several requests."""
+CHUNK_SIZE = 4_000
+"""Coordinates in a chunk: an update has eleven of them, which the task lets travel in several requests."""
 KAFKA_DETOURS = ("trainer-1", "validator-3")
 REDIS_DETOUR = "ledger-0"
 
@@ -57,8 +56,8 @@ class FaultySystem(WholeSystem):
         """Start one service and do not wait for it, nor for anybody else."""
         role, _, index = name.partition("-")
         settings = load_settings(self.root, self.genesis.params)
-        environment = local_system._build_environment(self.root, settings, self.plan, role, int(index))
-        self.get_process(name).start([sys.executable, "-m", f"flobc_{role}"], environment)
+        with self.starting_cheaply():
+            local_system.start_nodes(self.root, settings, self.plan, [(role, int(index))])
 
     def load_seal(self, name: str) -> Seal | None:
         """What a validator has sealed last, as its own disk has it."""

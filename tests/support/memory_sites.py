@@ -27,7 +27,7 @@ from flobc_site.presence_link import PresenceLink
 from flobc_site.service import SiteService
 from tests.support.memory_topics import MemoryBroker
 from tests.support.studies import NAMES, PASSED, build_proposal
-from tests.support.waiting import wait_until
+from tests.support.waiting import start, wait_until
 
 STANDING = "approve: [{code: none}]"
 
@@ -119,7 +119,8 @@ class MemorySite:
 
     def stop(self):
         if self.link is not None:
-            self.link.stop()
+            stopped = start(self.link.stop)
+            wait_until(lambda: self._sites.broker.interrupt_reads() or stopped.done())
 
     def set_policy(self, dataset="", slots=2):
         self.directory.policy.write_text(f"slots: {slots}\ndatasets:\n  patients: {{path: /patients, {dataset}}}\n")
@@ -208,6 +209,8 @@ class MemorySites(dict):
             if self.is_away:
                 return all(site.link.problem for site in self.values())
             is_idle = all(site.link.is_idle for site in self.values())
+            if not is_idle:  # a link sends between two reads
+                self.broker.interrupt_reads()
             records = self.broker.open("board").ends()[0]
             return is_idle and all(is_current(site.link, records) and not site.link.problem for site in self.values())
 
@@ -263,13 +266,11 @@ def memory_sites(folder, dataset="", slots=2):
 
 @contextmanager
 def running(sites):
-    # Each step waits for a poll of the board, whose length suits a real Kafka.
-    with patch("flobc_site.board_link._READ_S", 0.005):
-        try:
-            for site in sites.values():
-                site.start()
-            sites.step()
-            yield sites
-        finally:
-            for site in sites.values():
-                site.stop()
+    try:
+        for site in sites.values():
+            site.start()
+        sites.step()
+        yield sites
+    finally:
+        for site in sites.values():
+            site.stop()

@@ -42,6 +42,7 @@ class _Log:
         self.changed = changed
         self.is_away = False
         self.is_deleted = False
+        self.interruptions = 0
         self.topic_id = uuid.uuid4().bytes
 
 
@@ -50,15 +51,15 @@ class MemoryBroker:
 
     def __init__(self) -> None:
         self._logs: dict[str, _Log] = {}
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
 
     def open(self, name: str, partitions: int = 1) -> MemoryTopic:
         """Return a new handle for a topic, which is created if necessary.
 
         **Raises** UsageError if it exists with another number of partitions.
         """
-        with self._changed:
-            log = self._logs.setdefault(name, _Log(partitions, self._changed))
+        with self._lock:
+            log = self._logs.setdefault(name, _Log(partitions, threading.Condition(self._lock)))
         if len(log.partitions) != partitions:
             raise UsageError(
                 f"The topic {name} has {len(log.partitions)} partitions, expected {partitions}; "
@@ -68,21 +69,29 @@ class MemoryBroker:
 
     def forget(self, name: str, partition: int, before: int) -> None:
         """Delete a partition's records before an offset, as retention does."""
-        with self._changed:
+        with self._lock:
             self._logs[name].partitions[partition].forget(before)
 
     def delete(self, name: str) -> None:
         """Delete a topic. Opening the name again creates a new one."""
-        with self._changed:
-            self._logs.pop(name).is_deleted = True
-            self._changed.notify_all()
+        with self._lock:
+            log = self._logs.pop(name)
+            log.is_deleted = True
+            log.changed.notify_all()
+
+    def interrupt_reads(self) -> None:
+        """Let all waiting reads return, as if their timeouts had passed."""
+        with self._lock:
+            for log in self._logs.values():
+                log.interruptions += 1
+                log.changed.notify_all()
 
     def set_away(self, is_away: bool) -> None:
         """Make all topics unreachable, or reachable again with their contents."""
-        with self._changed:
+        with self._lock:
             for log in self._logs.values():
                 log.is_away = is_away
-            self._changed.notify_all()
+                log.changed.notify_all()
 
 
 class MemoryTopic:
@@ -131,11 +140,13 @@ class MemoryTopic:
         """Return the next records."""
         until_s = time.monotonic() + timeout_s
         with self._log.changed:
-            while True:
+            interruptions = self._log.interruptions
+            while self._log.interruptions == interruptions:
                 self._require_reachable("read")
                 actual = [entry for number in range(self.partitions) for entry in self._take(number)]
                 if actual or not self._log.changed.wait(max(0.0, until_s - time.monotonic())):
                     return actual
+        return []
 
     def seek(self, positions: Mapping[int, int]) -> None:
         """Continue reading at these offsets. **Raises** DataError for a partition that does not exist."""

@@ -24,11 +24,11 @@ from flobc.ops.local.free_ports import find_free_port
 
 HOST = "127.0.0.1"
 START_S = 60.0
-SCRAPE_INTERVAL = "1s"
+SCRAPE_INTERVAL = "2s"
 HASTE = 30
 SHORTEST_S = 2
 SHORTEST_RANGE_S = 10
-"""Prometheus reads once a second, and a rate needs some values."""
+"""Prometheus reads every two seconds, and a rate needs some values."""
 FEWER = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag_seconds > 1"}
 """Seconds that stand in the rules as plain numbers."""
 SECONDS = {"s": 1, "m": 60, "h": 3600}
@@ -136,7 +136,7 @@ class Prometheus:
 def running_prometheus(
     directory: Path, targets: Mapping[str, Sequence[str]], labels: Mapping[str, str], rules: Sequence[Path]
 ) -> Iterator[Prometheus]:
-    """A server that reads each job's targets every second; ``labels`` are on every series."""
+    """A server that reads each job's targets; ``labels`` are on every series."""
     program, port = find_program("prometheus"), find_free_port(HOST)
     jobs = [
         {"job_name": job, "file_sd_configs": [{"files": [f"{directory}/{job}.json"], "refresh_interval": "5s"}]}

@@ -20,6 +20,7 @@ import pytest
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.studies.site.overview import Overview, StudyView
 from flobc_site.sandbox import find_sandbox_problem
+from tests.support.costs import count_system
 from tests.support.programs import find_program
 from tests.support.warm_python import warm_up
 
@@ -51,6 +52,7 @@ class RunningSites:
     """The sites in the directories of ``folder``, which is also the working directory of all commands."""
 
     def __init__(self, folder: Path) -> None:
+        count_system()
         self.folder = folder
         self.is_warm = True
         """Whether commands skip their imports. Sites never do."""

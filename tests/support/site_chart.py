@@ -7,7 +7,7 @@ import json
 from typing import Any
 
 from flobc.study_proof.documents import encode_document
-from tests.support.chart import ROOT, Item, find, helm, yaml
+from tests.support.chart import LOADER, ROOT, Item, find, helm, yaml
 from tests.support.studies import FEDERATION
 
 SITE_CHART = ROOT / "charts" / "flobc-site"
@@ -33,7 +33,7 @@ def render_site_files(release: str = "south", **values: Any) -> dict[str, str]:
 
 def render_site(release: str = "south", **values: Any) -> list[Item]:
     texts = [text for name, text in render_site_files(release, **values).items() if name.endswith(".yaml")]
-    return [item for text in texts for item in yaml.safe_load_all(text) if item]
+    return [item for text in texts for item in yaml.load_all(text, LOADER) if item]
 
 
 def get_study_template(items: list[Item], release: str = "south") -> Item:

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,14 +27,16 @@ from flobc.chain.run_directory import load_genesis
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError
+from flobc.ops.local import system as local_system
 from flobc.ops.local.kafka import find_runner
-from flobc.ops.local.system import start_system
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_identity_key
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.identity import Identity
+from tests.support import warm_launcher
+from tests.support.costs import count_system
 from tests.support.freezing import frozen
 from tests.support.programs import require_kafka, require_redis
 from tests.support.round_gate import RoundGate
@@ -66,13 +69,20 @@ class WholeSystem:
     """What ``flobc up`` started in ``root``; services and servers go by the names of ``flobc status``.
 
     With a task of ``paced_task.py``, the chain rests after block 1. It moves as far as ``wait_for_height`` asks, and
-    freely inside ``moving``.
+    freely inside ``moving``. With the address of a shared ``kafka``, it starts no broker of its own.
     """
 
     def __init__(
-        self, root: Path, options: Sequence[str] = OPTIONS, ledgers: int = LEDGERS, explorer: bool = False
+        self,
+        root: Path,
+        options: Sequence[str] = OPTIONS,
+        ledgers: int = LEDGERS,
+        explorer: bool = False,
+        kafka: str = "",
     ) -> None:
+        count_system()
         self.root = root
+        self._shared_kafka = kafka
         self._explorer = explorer
         self._options, self._ledgers = options, ledgers
         self._gate = RoundGate(root)
@@ -83,22 +93,23 @@ class WholeSystem:
     def plan(self) -> SystemPlan:
         return load_plan(self.root)
 
+    @contextmanager
+    def starting_cheaply(self) -> Iterator[None]:
+        """Let this process start services from the warm launcher, and on the shared Kafka if the system has one."""
+        with pytest.MonkeyPatch.context() as patch:
+            if not os.environ.get("FLOBC_TEST_COLD"):  # make soak measures memory, and kills during fsync
+                patch.setattr(local_system, "start_together", warm_launcher.start_together)
+            if self._shared_kafka:
+                patch.setattr(local_system, "start_kafka", lambda *_: SimpleNamespace(address=self._shared_kafka))
+            yield
+
     def up(self) -> None:
-        assert (
-            main(
-                [
-                    "up",
-                    "--dir",
-                    str(self.root),
-                    *self._options,
-                    "--ledgers",
-                    str(self._ledgers),
-                    *([] if self._explorer else ["--no-explorer"]),
-                    "--quiet",
-                ]
-            )
-            == 0
-        )
+        with self.starting_cheaply():
+            self.up_like_a_user()
+
+    def up_like_a_user(self) -> None:
+        options = [*self._options, "--ledgers", str(self._ledgers), *([] if self._explorer else ["--no-explorer"])]
+        assert main(["up", "--dir", str(self.root), *options, "--quiet"]) == 0
 
     def down(self) -> None:
         with self.moving():  # a trainer finishes its training before it ends
@@ -134,7 +145,8 @@ class WholeSystem:
 
     def restart(self) -> None:
         """Start whatever does not run, and return when it is ready."""
-        start_system(self.root, self._ledgers, lambda _: None)
+        with self.starting_cheaply():
+            local_system.start_system(self.root, self._ledgers, lambda _: None)
 
     @contextmanager
     def moving(self) -> Iterator[None]:
@@ -311,10 +323,10 @@ class WholeSystem:
 
 @contextmanager
 def whole_system(
-    root: Path, options: Sequence[str] = OPTIONS, ledgers: int = LEDGERS, explorer: bool = False
+    root: Path, options: Sequence[str] = OPTIONS, ledgers: int = LEDGERS, explorer: bool = False, kafka: str = ""
 ) -> Iterator[WholeSystem]:
     """A system for tests that is stopped at their end; skips where there is no Kafka or Redis."""
-    system = WholeSystem(root, options, ledgers, explorer)
+    system = WholeSystem(root, options, ledgers, explorer, kafka)
     with running(system, system.up):
         yield system
 

@@ -17,9 +17,11 @@ NEVER_S = 3_600.0
 def wait_until(condition: Callable[[], bool], what: str = "The awaited event") -> None:
     """Return as soon as the condition holds."""
     until_s = time.monotonic() + PATIENCE_S
+    pause_s = 0.001  # most events of threads come at once
     while not condition():
         assert time.monotonic() < until_s, f"{what} did not happen within {PATIENCE_S} s"
-        time.sleep(0.01)
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, 0.01)
 
 
 def start(function: Callable[..., Any], *arguments: Any) -> Future[Any]:

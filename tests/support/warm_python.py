@@ -49,13 +49,18 @@ def warm_python(*modules):
 
 
 @functools.cache
-def warm_flobc():
-    """Return the words of a command that behaves like ``flobc``, for as long as this process lives."""
+def lasting_python(*modules):
+    """Return the words of a ``warm_python`` that all tests of this process share."""
     import atexit
 
     stack = ExitStack()
     atexit.register(stack.close)
-    return (*stack.enter_context(warm_python(*_COMMAND_MODULES)), "-P", "-m", "flobc.cli.main")
+    return tuple(stack.enter_context(warm_python(*modules)))
+
+
+def warm_flobc():
+    """Return the words of a command that behaves like ``flobc``."""
+    return (*lasting_python(*_COMMAND_MODULES), "-P", "-m", "flobc.cli.main")
 
 
 def warm_up(command):
@@ -67,9 +72,21 @@ def warm_up(command):
 
 
 def serve(modules):
+    import atexit
     import gc
     import pkgutil
 
+    code = 1
+
+    @atexit.register  # first, so that it runs last
+    def exit_quickly():
+        """Freeing the modules would copy most of the shared memory, which takes longer than most commands."""
+        with suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+        os._exit(code)
+
+    sys.path.append(os.path.abspath(f"{__file__}/../../.."))  # for the modules of tests
     gc.disable()
     for name in modules:
         pkgutil.resolve_name(name)
@@ -90,7 +107,13 @@ def serve(modules):
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
-    run(arguments, folder, environment)
+    try:
+        run(arguments, folder, environment)
+        code = 0
+    except SystemExit as ending:
+        if ending.code is None or isinstance(ending.code, int):
+            code = ending.code or 0
+        raise
 
 
 def supervise(program, client, requests):
@@ -112,7 +135,10 @@ def supervise(program, client, requests):
 def run(arguments, folder, environment):
     import runpy
 
-    sys.stdout.reconfigure(line_buffering=True)
+    # The server's own objects remember whether their files could seek.
+    sys.stdin = os.fdopen(0, closefd=False)
+    sys.stdout = os.fdopen(1, "w", buffering=1, closefd=False)
+    sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)

@@ -521,7 +521,7 @@ def ft_transformer() -> Task:
     return TorchTask("table", build, data.load_table(), ADAM)
 
 
-@show("pytorch-tabnet", "TabNet, which returns a loss of its own beside the classes")
+@show("pytorch-tabnet", "TabNet, which returns its own loss beside the classes")
 def tabnet() -> Task:
     def build() -> nn.Module:
         from pytorch_tabnet.tab_network import TabNet  # noqa: PLC0415

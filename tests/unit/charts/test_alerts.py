@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.chart import ROOT
+from tests.support.chart import LOADER, ROOT
 from tests.support.command_line import parse
 from tests.support.metric_names import find_unknown_names
 from tests.support.prometheus import run_promtool
@@ -22,7 +22,9 @@ PLACEHOLDERS = {"H": "1", "ADDRESS": "127.0.0.1:1", "ADDRESSES": "127.0.0.1:1"}
 
 
 def load_rules() -> list[dict[str, Any]]:
-    return [rule for path in RULES for group in yaml.safe_load(path.read_text())["groups"] for rule in group["rules"]]
+    return [
+        rule for path in RULES for group in yaml.load(path.read_text(), LOADER)["groups"] for rule in group["rules"]
+    ]
 
 
 def load_alerts() -> dict[str, dict[str, Any]]:
@@ -42,7 +44,7 @@ def test_alerts_fire_and_stay_silent(path: Path) -> None:
 def test_each_alert_is_tried_both_ways() -> None:
     tried: dict[str, set[bool]] = {}
     for path in CASES:
-        for case in yaml.safe_load(path.read_text())["tests"]:
+        for case in yaml.load(path.read_text(), LOADER)["tests"]:
             for one in case["alert_rule_test"]:
                 tried.setdefault(one["alertname"], set()).add(bool(one["exp_alerts"]))
     assert tried == {name: {True, False} for name in load_alerts()}

@@ -15,6 +15,7 @@ from tests.support.chart import (
     CHART,
     EXAMPLES,
     JOBS,
+    LOADER,
     Item,
     find,
     helm,
@@ -120,7 +121,7 @@ def test_every_pod_is_restricted(example: str) -> None:
 
 
 def test_no_pod_names_a_user_if_the_platform_assigns_one() -> None:
-    values = load_values("kind") | yaml.safe_load((CHART / "values-openshift.yaml").read_text())
+    values = load_values("kind") | yaml.load((CHART / "values-openshift.yaml").read_text(), LOADER)
     for name, _, pod in list_pods(render(values)):
         contexts = [pod["securityContext"], *(container["securityContext"] for container in list_containers(pod))]
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & {key for context in contexts for key in context}, name

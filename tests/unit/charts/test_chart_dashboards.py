@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from flobc.adapters.prometheus import CATALOGUE
-from tests.support.chart import ROOT
+from tests.support.chart import LOADER, ROOT
 from tests.support.dashboards import load_panels
 from tests.support.metric_names import find_names, find_unknown_names
 from tests.support.prometheus import run_promtool
@@ -30,7 +30,9 @@ THRESHOLD = re.compile(r"> (\d+(?:\.\d+)?)$")
 
 def load_rules() -> list[dict[str, Any]]:
     paths = sorted(ROOT.glob("charts/*/files/rules/*.yaml"))
-    return [rule for path in paths for group in yaml.safe_load(path.read_text())["groups"] for rule in group["rules"]]
+    return [
+        rule for path in paths for group in yaml.load(path.read_text(), LOADER)["groups"] for rule in group["rules"]
+    ]
 
 
 every_dashboard = pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)

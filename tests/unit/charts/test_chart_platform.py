@@ -13,6 +13,7 @@ from tests.support import argo
 from tests.support.chart import (
     CHART,
     EXAMPLES,
+    LOADER,
     ROOT,
     Item,
     find,
@@ -367,7 +368,7 @@ def test_under_helm_what_a_job_needs_is_a_hook_of_all_its_events() -> None:
 
 
 def test_the_example_of_a_secret_store_delivers_the_keys_before_the_genesis_job() -> None:
-    objects = list(yaml.safe_load_all((ROOT / "k8s" / "examples" / "external-secrets.yaml").read_text()))
+    objects = list(yaml.load_all((ROOT / "k8s" / "examples" / "external-secrets.yaml").read_text(), LOADER))
     items = render(load_values("provided") | {"extraObjects": objects}, "flobc")
     first = argo.list_waves(items)[0]
     provided = get_environment(get_pod(items, "flobc-genesis"))["PROVIDED"].split()
@@ -390,7 +391,7 @@ def test_the_version_that_flux_gives_a_chart_makes_a_valid_label(tmp_path: Path)
     """Flux appends the revision of its source, or the digest of an OCI artifact."""
     shutil.copytree(CHART, tmp_path / "flobc")
     file = tmp_path / "flobc" / "Chart.yaml"
-    file.write_text(yaml.safe_dump(yaml.safe_load(file.read_text()) | {"version": "1.2.3+" + "abcdef0123" * 6}))
+    file.write_text(yaml.safe_dump(yaml.load(file.read_text(), LOADER) | {"version": "1.2.3+" + "abcdef0123" * 6}))
     with helm.Chart.load(str(file.parent)) as chart:
         text = chart.render({}, name="r1", namespace="prod")["flobc/templates/addresses.yaml"]
     assert yaml.safe_load(text)["metadata"]["labels"]["helm.sh/chart"] == ("flobc-1.2.3_" + "abcdef0123" * 6)[:63]

@@ -10,6 +10,7 @@ from flobc.ops.k8s_jobs.__main__ import main as run_job
 from flobc.protocol.encoding import encode
 from tests.support.chart import (
     EXAMPLES,
+    LOADER,
     ROOT,
     Item,
     find,
@@ -171,5 +172,5 @@ def test_without_helm_only_the_job_removes_validators_and_jobs_can_run_again() -
 
 def test_kustomize_needs_no_file_outside_its_folder() -> None:
     folder = ROOT / "k8s" / "rendered"
-    resources = yaml.safe_load((folder / "kustomization.yaml").read_text())["resources"]
+    resources = yaml.load((folder / "kustomization.yaml").read_text(), LOADER)["resources"]
     assert {(folder / name).resolve().parent for name in resources} == {folder}

@@ -7,6 +7,7 @@ import pytest
 
 from flobc.adapters.redis.settings import RedisSettings
 from tests.support.chart import (
+    LOADER,
     ROOT,
     find,
     get_environment,
@@ -19,7 +20,7 @@ from tests.support.chart import (
 )
 
 EXAMPLES = ROOT / "k8s" / "examples"
-STRIMZI = {item["kind"]: item for item in yaml.safe_load_all((EXAMPLES / "strimzi.yaml").read_text())}
+STRIMZI = {item["kind"]: item for item in yaml.load_all((EXAMPLES / "strimzi.yaml").read_text(), LOADER)}
 BUFFERS = ("socket.send.buffer.bytes", "socket.receive.buffer.bytes")
 
 
@@ -91,7 +92,7 @@ def test_the_strimzi_example_is_valid(kind: str) -> None:
 
 
 def test_the_strimzi_values_lead_to_its_listener_which_admits_the_pods() -> None:
-    items = render(yaml.safe_load((EXAMPLES / "strimzi-values.yaml").read_text()))
+    items = render(yaml.load((EXAMPLES / "strimzi-values.yaml").read_text(), LOADER))
     name = STRIMZI["Kafka"]["metadata"]["name"]
     assert STRIMZI["KafkaNodePool"]["metadata"]["labels"]["strimzi.io/cluster"] == name
     (listener,) = STRIMZI["Kafka"]["spec"]["kafka"]["listeners"]

@@ -15,6 +15,7 @@ import pytest
 from tests.support.chart import (
     CHART,
     EXAMPLES,
+    LOADER,
     ROOT,
     Item,
     find,
@@ -35,7 +36,7 @@ from tests.support.selection import slow_except
 
 HERE = Path(__file__).resolve().parent
 FILES = [HERE / "wrong-values.yaml", HERE / "mistakes.yaml"]
-WRONG: list[Item] = [item for path in FILES for item in yaml.safe_load(path.read_text())]
+WRONG: list[Item] = [item for path in FILES for item in yaml.load(path.read_text(), LOADER)]
 
 
 def load_schema() -> Item:
@@ -341,7 +342,7 @@ def test_the_schema_describes_every_key() -> None:
     for path, description in described.items():
         assert description["description"].endswith("."), path
         assert description.get("type") != "object" or "properties" in description or path.split("/")[-1] in OPEN, path
-    defaults = set(list_defaults(yaml.safe_load((CHART / "values.yaml").read_text())))
+    defaults = set(list_defaults(yaml.load((CHART / "values.yaml").read_text(), LOADER)))
     assert described.keys() - {"/global"} <= defaults
 
 

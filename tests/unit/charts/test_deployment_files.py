@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.chart import CHART, ROOT, find, list_names, list_pods, render, render_example, yaml
+from tests.support.chart import CHART, LOADER, ROOT, find, list_names, list_pods, render, render_example, yaml
 
 SCHEMAS = ROOT / "tests" / "schemas"
 """Schemas of other projects."""
 
 
 def load_skaffold() -> dict[str, Any]:
-    loaded: dict[str, Any] = yaml.safe_load((ROOT / "skaffold.yaml").read_text())
+    loaded: dict[str, Any] = yaml.load((ROOT / "skaffold.yaml").read_text(), LOADER)
     return loaded
 
 
@@ -54,7 +54,7 @@ def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() ->
     config = load_skaffold()
     assert {profile["name"] for profile in config["profiles"]} == {"kind", "dev"}
     roles = {name.removeprefix("flobc-") for name in (each["image"] for each in config["build"]["artifacts"])}
-    assert roles == set(yaml.safe_load((CHART / "values.yaml").read_text())["image"]["references"])
+    assert roles == set(yaml.load((CHART / "values.yaml").read_text(), LOADER)["image"]["references"])
     for artifact in config["build"]["artifacts"]:
         assert (ROOT / artifact["docker"]["dockerfile"]).exists()
     schema = json.loads((CHART / "values.schema.json").read_text())
@@ -72,7 +72,7 @@ def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() ->
 
 
 def test_what_skaffold_verifies_by_may_ask_the_ledgers_and_is_restricted() -> None:
-    job = yaml.safe_load((ROOT / "k8s" / "verify-job.yaml").read_text())
+    job = yaml.load((ROOT / "k8s" / "verify-job.yaml").read_text(), LOADER)
     template = job["spec"]["template"]
     allowed = find(render({}, "flobc"), "NetworkPolicy", "flobc-test")["spec"]["podSelector"]["matchLabels"]
     assert allowed.items() <= template["metadata"]["labels"].items()
@@ -104,7 +104,7 @@ def test_the_makefile_names_files_that_are_there() -> None:
     assert {"kind-up", "images", "up", "scale", "load", "down", "charts"} <= targets
     for path in re.findall(r"(?:k8s|charts|tools)/[\w./-]+\.(?:yaml|py)", text):
         assert (ROOT / path).exists(), path
-    version = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
+    version = yaml.load((CHART / "Chart.yaml").read_text(), LOADER)["appVersion"]
     assert re.search(r"^TAG \?= (.*)$", text, re.MULTILINE).group(1) == version  # type: ignore[union-attr]
 
 

@@ -4,6 +4,7 @@ from pathlib import PurePath
 from typing import Any
 
 from tests.support.chart import (
+    LOADER,
     ROOT,
     Item,
     find,
@@ -20,7 +21,7 @@ CERTIFICATES = ROOT / "k8s" / "examples" / "certificates.yaml"
 
 
 def load(path: PurePath) -> list[Item]:
-    return list(yaml.safe_load_all((ROOT / path).read_text()))
+    return list(yaml.load_all((ROOT / path).read_text(), LOADER))
 
 
 def list_named(values: Any) -> set[str]:

@@ -13,7 +13,7 @@ from pathlib import PurePosixPath
 import pytest
 
 from flobc.ops.local.kafka import KAFKA_VERSION
-from tests.support.chart import EXAMPLES, ROOT, Item, list_pods, render, render_example, yaml
+from tests.support.chart import EXAMPLES, LOADER, ROOT, Item, list_pods, render, render_example, yaml
 from tests.support.images import IMAGES, Image
 from tests.support.site_chart import get_study_template, render_site
 
@@ -73,7 +73,7 @@ def list_containers(source: str) -> list[Container]:
             container["volumeMounts"].append({"name": "study", "mountPath": "/study/work"})
         items.append(study | {"kind": "Pod", "metadata": {"name": "study", "labels": {}}})
     elif source == "skaffold":
-        items = [yaml.safe_load((ROOT / "k8s" / "verify-job.yaml").read_text())]
+        items = [yaml.load((ROOT / "k8s" / "verify-job.yaml").read_text(), LOADER)]
     elif source == "monitoring":
         items = render({"monitoring": {"bundled": {"enabled": True}}})
     else:
@@ -211,7 +211,7 @@ def test_the_container_commands_in_the_docs_fit_their_images() -> None:
 
 
 def test_skaffold_can_copy_files_into_the_images_and_run_its_hook() -> None:
-    config = yaml.safe_load((ROOT / "skaffold.yaml").read_text())
+    config = yaml.load((ROOT / "skaffold.yaml").read_text(), LOADER)
     patches = [patch for profile in config["profiles"] for patch in profile["patches"]]
     (hook,) = next(patch["value"] for patch in patches if patch["path"].endswith("/sync"))["hooks"]["after"]
     for command in (["tar"], ["rm"], hook["container"]["command"]):

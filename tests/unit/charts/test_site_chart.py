@@ -16,7 +16,7 @@ from flobc.studies.site.directory import SiteDirectory, create_site
 from flobc.study_proof.documents import encode_document
 from flobc.study_proof.federation import Change, build_card, build_next_version
 from flobc_site.pod import build_parser
-from tests.support.chart import CHART, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
+from tests.support.chart import CHART, LOADER, ROOT, Item, find, get_environment, get_pod, helm, list_names, yaml
 from tests.support.cluster.policies import list_rules
 from tests.support.site_chart import (
     SITE_CHART,
@@ -65,7 +65,7 @@ def test_every_object_is_valid(values: Item) -> None:
     items = render_site(**values)
     for item in (*items, get_study_template(items)):
         if item["kind"] == "PodMonitor":
-            crd = yaml.safe_load((ROOT / "tests" / "schemas" / "crd-podmonitors.yaml").read_text())
+            crd = yaml.load((ROOT / "tests" / "schemas" / "crd-podmonitors.yaml").read_text(), LOADER)
             jsonschema.validate(item, crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"])
         else:
             validator.validate(item, "1.29", strict=True)
@@ -74,7 +74,7 @@ def test_every_object_is_valid(values: Item) -> None:
 def test_the_files_of_a_new_site_are_values_and_reach_its_pod_unchanged(tmp_path: Path) -> None:
     create_site(tmp_path / "south", "south", "south:7000", {"patients": "claim:patients/2024"}, 3)
     before = SiteDirectory(tmp_path / "south")
-    items = render_site(**yaml.safe_load(before.policy.read_text()), **json.loads(before.secrets.read_text()))
+    items = render_site(**yaml.load(before.policy.read_text(), LOADER), **json.loads(before.secrets.read_text()))
     after = SiteDirectory(tmp_path)
     after.policy.write_text(find(items, "ConfigMap", "south-site")["data"]["site.yaml"])
     after.secrets.write_bytes(base64.b64decode(find(items, "Secret", "south-site")["data"]["secrets.json"]))
@@ -216,8 +216,8 @@ def test_two_releases_share_no_object() -> None:
 
 def test_both_charts_have_the_same_versions_of_flobc_and_redis() -> None:
     charts = (CHART, SITE_CHART)
-    assert len({yaml.safe_load((chart / "Chart.yaml").read_text())["appVersion"] for chart in charts}) == 1
-    main, site = (yaml.safe_load((chart / "values.yaml").read_text()) for chart in charts)
+    assert len({yaml.load((chart / "Chart.yaml").read_text(), LOADER)["appVersion"] for chart in charts}) == 1
+    main, site = (yaml.load((chart / "values.yaml").read_text(), LOADER) for chart in charts)
     assert site["studies"]["redis"]["image"] == main["redis"]["bundled"]["image"]
 
 
@@ -249,7 +249,7 @@ def test_invalid_values_are_refused_with_a_sentence(values: dict[str, Any], sent
 
 def test_the_alerts_and_the_dashboard_arrive_unchanged() -> None:
     items = render_site(rules={"enabled": True}, dashboards={"enabled": True})
-    rules = yaml.safe_load((SITE_CHART / "files/rules/site.yaml").read_text())
+    rules = yaml.load((SITE_CHART / "files/rules/site.yaml").read_text(), LOADER)
     assert find(items, "PrometheusRule", "south-site")["spec"] == rules
     dashboard = find(items, "ConfigMap", "south-site-dashboard")
     assert dashboard["data"] == {"flobc-site.json": (SITE_CHART / "files/dashboards/flobc-site.json").read_text()}

@@ -6,6 +6,7 @@ import gc
 import platform
 import resource
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -55,7 +56,9 @@ def thawed() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_cycles_are_looked_for_seldom_and_only_for_a_while(thawed: None) -> None:
+def test_cycles_are_looked_for_seldom_and_only_for_a_while(thawed: None, request: pytest.FixtureRequest) -> None:
+    request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
+    gc.set_threshold(700)  # the default of Python, which conftest.py has raised
     thresholds = gc.get_threshold()
     with reduced_garbage_collection():
         assert gc.get_threshold()[0] > 100 * thresholds[0]
