@@ -1,1 +1,1 @@
-"""Runs all nodes in one process, attacks them and compares results. It knows the core and learning, but no site."""
+"""All nodes in one process: ``flobc run``, attacks and experiments. It knows the core and learning, but no site."""

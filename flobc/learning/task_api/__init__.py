@@ -1,1 +1,1 @@
-"""The interface between FLoBC and a learning task. It knows no framework, data format or chain."""
+"""The interface between FLoBC and a task. It knows the protocol's types, but no framework or data format."""
