@@ -22,7 +22,8 @@ from flobc.chain.machine_info import describe_machine
 from flobc.ops.local.kafka import start_kafka
 from tests.support.running_sites import find_free_ports, running_sites
 
-PATIENTS = {"north": 900, "south": 600, "west": 300}
+PATIENTS = {"north": 1500, "south": 1200, "west": 900}
+"""With far fewer, a site would ask its steward."""
 
 
 def write_table(path: Path, patients: int) -> None:
