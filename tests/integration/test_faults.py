@@ -11,6 +11,7 @@ import shutil
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
@@ -45,14 +46,11 @@ def test_a_trainer_killed_in_the_midst_of_an_upload_signs_nothing_twice(
     system: FaultySystem, keeps_volume: bool
 ) -> None:
     """ROUND-2: with its volume it sends the same bytes again, without it reads back what it signed."""
-    header = kill_in_upload(system, "trainer-1")
-    volume = system.get_directory("trainer-1")
-    if not keeps_volume:
-        for name in ("spool", "signed"):
-            shutil.rmtree(volume / name)
-    height, start_s = system.read_height(), time.monotonic()
-    # Without a quorum the update stays of use. A trainer cancels the upload of one that has become too old.
-    with system.paused("validator-0", "validator-1"):
+    with killed_in_upload(system, "trainer-1") as header:
+        if not keeps_volume:
+            for name in ("spool", "signed"):
+                shutil.rmtree(system.get_directory("trainer-1") / name)
+        height, start_s = system.read_height(), time.monotonic()
         system.start("trainer-1")
         if keeps_volume:
             system.wait_until("the whole upload", lambda: system.count_chunks(header) == header.num_chunks)
@@ -256,20 +254,28 @@ def begin_record(system: FaultySystem, kind: type[Seal | UpdateHeader], name: st
     return re.escape(bytes([number]) + get_chain_id(system.genesis) + key)
 
 
-def kill_in_upload(system: FaultySystem, name: str) -> UpdateHeader:
-    """Kill a trainer when Kafka has an update's header and not all of its chunks."""
+@contextmanager
+def killed_in_upload(system: FaultySystem, name: str) -> Iterator[UpdateHeader]:
+    """Kill a trainer when Kafka has an update's header and not all of its chunks.
+
+    The update's round stays open for the length of the block, because a trainer gives up an update that is too old.
+    """
     proxy = system.detours[name]
     pattern = re.compile(begin_record(system, UpdateHeader, name) + b"(.{8})(.{2})", re.DOTALL)
     while True:
         proxy.stop_at(pattern, through=True)
         system.advance_until("an upload has begun", proxy.stopped.is_set)
-        system.kill(name)
-        assert proxy.found is not None
-        base_height, k = (int.from_bytes(part, "big") for part in proxy.found.groups())
-        header = wait_for_header(system, name, (base_height, k))
-        proxy.heal()
-        if system.count_chunks(header) < header.num_chunks:
-            return header
+        with system.paused("validator-0", "validator-1"):  # the others are no quorum
+            system.kill(name)
+            assert proxy.found is not None
+            base_height, k = (int.from_bytes(part, "big") for part in proxy.found.groups())
+            header = wait_for_header(system, name, (base_height, k))
+            proxy.heal()
+            state = system.read_state()
+            is_open = state.height == base_height and state.closed is None
+            if is_open and system.count_chunks(header) < header.num_chunks:
+                yield header
+                return
         system.start(name)
 
 

@@ -126,8 +126,8 @@ def test_a_large_state_arrives_over_grpc() -> None:
     stores.states.put(digest, state)
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     link = SlowLink(int(server.start("127.0.0.1:0").rpartition(":")[2]))
-    link.download_rate = 3 * PIECE_BYTES
-    client = LedgerClient((link.address,), None, Timeouts(stream_s=1.5))
+    link.download_rate = PIECE_BYTES
+    client = LedgerClient((link.address,), None, Timeouts(stream_s=4.5))
     try:
         assert client.get_state(digest) == state
     finally:

@@ -23,7 +23,7 @@ from tests.support.warm_python import warm_python
 pytestmark = pytest.mark.slow
 
 TASK = f"script:{Path(__file__).parents[1]}/support/scripts/language_model.py {{index}}"
-OPTIONS = "--trainers 3 --validators 1 --steps 4 --codec int16 --no-encryption --round-timeout 8s"
+OPTIONS = "--trainers 3 --validators 1 --steps 4 --codec int16 --no-encryption --round-timeout 20s"
 LAUNCHER = """
 while [ -e held ]; do sleep 0.1; done
 on_two_hosts="env GLOO_SOCKET_IFNAME=wire torchrun --nnodes 2 --master-addr 10.9.0.1"

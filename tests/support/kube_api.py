@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from urllib.parse import parse_qs, urlsplit
 
 from tests.support.kube_forward import forward, send_output
@@ -236,7 +237,8 @@ def serving_api() -> Iterator[KubeApi]:
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
     thread.start()
     try:
-        yield api
+        with patch("flobc.adapters.kubernetes.client._POLL_S", 0.05):  # closing a forward waits for one poll
+            yield api
     finally:
         server.shutdown()
         thread.join()

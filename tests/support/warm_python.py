@@ -97,6 +97,7 @@ def serve(modules):
         while (client := listener.accept()[0]) and os.fork():
             client.close()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    os.setsid()  # Linux divides the processor among sessions, and each service has its own
     streams = socket.recv_fds(client, 1, 3)[1]
     requests = client.makefile()
     arguments, folder, environment = json.loads(requests.readline())
