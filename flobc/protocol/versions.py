@@ -23,7 +23,7 @@ FORMATS = {
     "flobc-study": 1,
     "flobc-card": 1,
     "flobc-federation": 1,
-    "flobc-site": 1,
+    "flobc-site": 2,
 }
 """The version of each format. Raise it when an earlier release would misread a new file, or call it damaged."""
 

@@ -1,11 +1,19 @@
 """Patients with predictions of a known quality."""
 
+import json
+
 import numpy as np
+from scipy import special
 
 from flobc import Outcomes
+from flobc.learning.data.column_encoding import Column
+from flobc.learning.data.table_encoding import Label, TableEncoding
 from flobc.studies.results.cohort import describe_classes, describe_numbers
+from flobc.studies.results.disclosure import release
 from flobc.studies.results.figures import Flow, SiteFigures
-from flobc.studies.results.performance import measure_outcomes
+from flobc.studies.results.performance import estimate_expected_events, measure_outcomes
+from flobc.studies.results.results import Results, SiteResult
+from flobc.studies.results.summary import PerformanceSummary
 
 KINDS = ("binary", "classes", "number", "survival")
 SITES = ((200, 1.2), (600, 0.8), (100, 1.5), (300, 1.0), (150, 0.6))
@@ -57,3 +65,39 @@ def draw_figures(kind, patients, strength=1.0, seed=0, others=(50, 50)):
         outcome = describe_classes("ill", ["no", "yes", "maybe"][: labels.max() + 1], labels, np.arange(total))
     flow = Flow(patients=total, train=sum(others), validation=0, test=patients)
     return SiteFigures(rows="test", min_patients=5, flow=flow, outcome=outcome, columns=(age,), performance=measured)
+
+
+def release_outcomes(outcomes, inputs=None):
+    """Return what an external site releases. ``inputs`` are the numbers of categories, as (patients, columns)."""
+    persons = np.arange(len(outcomes.observed))
+    is_number = outcomes.kind == "number"
+    found = measure_outcomes(outcomes, persons, 5)
+    codes = {} if inputs is None else {f"x{place}": each for place, each in enumerate(inputs.T)}
+    columns = tuple(Column(name, "category", values=tuple("abcdef"[: each.max() + 1])) for name, each in codes.items())
+    label = Label("y", () if is_number else ("no", "yes"))
+    figures = SiteFigures(
+        rows="all",
+        min_patients=5,
+        flow=Flow(patients=len(persons), train=0, validation=0, test=len(persons)),
+        outcome=describe_numbers("y", outcomes.observed, 5)
+        if is_number
+        else describe_classes("y", label.classes, outcomes.observed, persons),
+        columns=tuple(describe_classes(each.name, each.values, codes[each.name], persons) for each in columns),
+        expected_events=estimate_expected_events(outcomes, persons),
+        **{"withheld" if isinstance(found, str) else "performance": found},
+    )
+    return release(figures, 5, json.dumps(TableEncoding(label, columns).to_json()).encode() if columns else b"")
+
+
+def release_risks(logits, is_event, inputs=None):
+    return release_outcomes(Outcomes("classes", np.column_stack([0 * logits, logits]), is_event.astype(int)), inputs)
+
+
+def simulate_validation(sizes, logit, ratio, generator):
+    """Return the summary of sites of these sizes. The model's logits lie around ``logit``; its true O/E is ``ratio``."""
+    sites = []
+    for number, size in enumerate(sizes):
+        logits = generator.normal(logit, 1.2, size)
+        figures = release_risks(logits, generator.random(size) < ratio * special.expit(logits))
+        sites.append(SiteResult(f"site-{number}", figures, is_external=True))
+    return PerformanceSummary(Results("risk", "", "validation", tuple(sites)))

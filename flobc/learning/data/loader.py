@@ -149,13 +149,15 @@ def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
 class TableRows:
     """What became of each row of the ``whole`` table. ``groups`` names its site, if there are sites.
 
-    ``eligible`` and the ``parts`` for training, validation and test are places in that table.
+    ``eligible`` and the ``parts`` for training, validation and test are places in that table. ``where`` has the
+    criteria of eligibility.
     """
 
     whole: Table
     eligible: Indices
     parts: tuple[Indices, ...]
     groups: Names | None
+    where: tuple[str, ...]
 
 
 @dataclass(frozen=True)
@@ -446,7 +448,9 @@ def _load_table(
         notes += (f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(data_options.where)}",)
     if groups is not None and all_groups is not None and len(emptied := np.setdiff1d(all_groups, groups)):
         warnings.append(f"No row of {', '.join(emptied[:10])} is eligible and has a {name}, so no trainer gets any.")
-    places = TableRows(whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups)
+    places = TableRows(
+        whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, options.where
+    )
     return LoadedData(splits, schema.to_json(), notes, tuple(warnings), table.select(rows[0].tolist()), places)
 
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
-from math import floor, log10
+from dataclasses import dataclass, replace
+from math import floor, log10, sqrt
 from typing import Literal
 
 import numpy as np
@@ -16,6 +15,7 @@ from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.loader import TableRows
 from flobc.learning.data.site_results import RepeatedExamples
 from flobc.learning.data.table_encoding import TableEncoding
+from flobc.learning.data.task_uri import parse_criterion
 from flobc.learning.task_api.task import Examples, Indices
 from flobc.studies.results.figures import (
     MOST_CELLS,
@@ -25,13 +25,12 @@ from flobc.studies.results.figures import (
     Characteristic,
     Flow,
     Moments,
+    SiteFigures,
     shorten_name,
 )
+from flobc.studies.results.patient_sets import SketchedFigures, assign_buckets, sketch_sets
+from flobc.studies.results.rounding import count_decimals
 
-_DIGITS = 3
-"""Significant digits of a standard deviation, as in "54.3 (12.1)". The mean gets as many decimals."""
-_MOST_DECIMALS = 45
-"""The smallest float32 has this many."""
 _ONE_DOMINATES = 0.5
 _FEW_DOMINATE = 0.9
 """The usual dominance rule: the share of a sum of squares that one patient, or the outermost few, may have."""
@@ -43,13 +42,32 @@ _FEW_VALUES = 4
 class Cohort:
     """The patient of each example for training, validation and test, and the numbers of excluded patients.
 
-    For a table, ``first_rows`` has the first row of each patient.
+    For a table, ``first_rows`` has the first row of each patient. A whole table also has the ``buckets`` of these
+    patients, and the ``criteria`` and ``flow_sketches`` of ``SketchedFigures``.
     """
 
     persons: tuple[Indices, ...]
     ineligible: int = 0
     without_outcome: int = 0
     first_rows: Table | None = None
+    buckets: Indices | None = None
+    criteria: tuple[str, ...] = ()
+    flow_sketches: str = ""
+
+    def add_sketches(self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None) -> SiteFigures:
+        """Return the statistics with their sketches, if any. **Shapes**: ``classes`` of all examples, (N,)."""
+        if self.buckets is None or self.first_rows is None:
+            return figures
+        inputs = {shorten_name(column.name): column for column in encoding.columns if column.width}
+        cells = [(each, find_cells(inputs[each.name], self.first_rows)) for each in figures.columns]
+        if figures.outcome is not None and classes is not None:
+            cells.append((figures.outcome, find_classes(classes, np.concatenate(self.persons))))
+        return SketchedFigures(
+            **dict(figures),
+            criteria=self.criteria,
+            flow_sketches=self.flow_sketches,
+            cell_sketches={each.name: sketch_sets(self.buckets, places, len(each.cells)) for each, places in cells},
+        )
 
     def count_flow(self) -> Flow:
         """Return the exact flow of patients."""
@@ -80,11 +98,24 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     persons = identify_persons(rows.whole, Persons(rows.whole.select(used.tolist()), encoding).column)
     eligible = count_persons(persons[rows.eligible[is_own[rows.eligible]]])
     firsts = used[np.unique(persons[used], return_index=True)[1]]
-    return Cohort(
+    cohort = Cohort(
         tuple(persons[part] for part in parts),
         ineligible=count_persons(persons[is_own]) - eligible,
         without_outcome=eligible - len(firsts),
         first_rows=rows.whole.select(firsts.tolist()),
+    )
+    if site is not None:  # a run publishes nothing
+        return cohort
+    buckets = assign_buckets(rows.whole, persons)
+    included, ineligible, without_outcome = range(3)
+    steps = np.full(len(buckets), ineligible)
+    steps[persons[rows.eligible]] = without_outcome
+    steps[persons[used]] = included
+    return replace(
+        cohort,
+        buckets=buckets[persons[firsts]],
+        criteria=tuple(sorted({shorten_name(parse_criterion(each)[0]) for each in rows.where})),
+        flow_sketches=sketch_sets(buckets, steps, 3),
     )
 
 
@@ -113,12 +144,24 @@ def describe_column(column: Column, table: Table, min_patients: int) -> Characte
     if column.kind != "category":
         kind: Literal["number", "date"] = "date" if column.kind == "date" else "number"
         return describe_numbers(column.name, read_numbers(column, table), min_patients, kind)
-    counts = Counter(map(normalise, table.columns[column.name]))
-    missing = Cell(role="missing", count=counts.pop("", 0))
-    values = dict.fromkeys(filter(None, column.values[:MOST_CLASSES]))
-    named = [Cell(name=shorten_name(value), count=counts.pop(value, 0)) for value in values]
-    cells = (*named, Cell(role="other", count=counts.total()), missing)
+    values = _list_values(column)
+    *counts, other, missing = np.bincount(find_cells(column, table), minlength=len(values) + 2).tolist()
+    named = [Cell(name=shorten_name(value), count=count) for value, count in zip(values, counts, strict=True)]
+    cells = (*named, Cell(role="other", count=other), Cell(role="missing", count=missing))
     return Characteristic(name=shorten_name(column.name), kind="category", cells=cells)
+
+
+def find_cells(column: Column, table: Table) -> Indices:
+    """Return the place of each row's cell in the result of :func:`describe_column`. **Shapes**: (N,)."""
+    if column.kind != "category":
+        return np.where(np.isfinite(read_numbers(column, table)), 0, 1)
+    values = _list_values(column)
+    places = {value: place for place, value in enumerate(values)} | {"": len(values) + 1}
+    return np.array([places.get(cell, len(values)) for cell in map(normalise, table.columns[column.name])], np.int64)
+
+
+def _list_values(column: Column) -> list[str]:
+    return list(dict.fromkeys(filter(None, column.values[:MOST_CLASSES])))
 
 
 def describe_classes(name: str, classes: Sequence[str], labels: Indices, persons: Indices) -> Characteristic | None:
@@ -131,10 +174,15 @@ def describe_classes(name: str, classes: Sequence[str], labels: Indices, persons
 
 
 def count_classes(labels: Indices, persons: Indices, classes: int) -> list[int]:
-    """Return the patients in each class. A patient's highest class counts, so one event in any row is an event."""
+    """Return the patients in each class."""
+    return [int(count) for count in np.bincount(find_classes(labels, persons), minlength=classes)]
+
+
+def find_classes(labels: Indices, persons: Indices) -> Indices:
+    """Return each patient's highest class, so that one event in any row is an event. **Shapes**: (N,) to (P,)."""
     highest = np.full(persons.max() + 1, -1)
     np.maximum.at(highest, persons, labels.astype(np.int64))
-    return [int(count) for count in np.bincount(highest[highest >= 0], minlength=classes)]
+    return highest[highest >= 0]
 
 
 def describe_numbers(
@@ -174,7 +222,7 @@ def _compute_moments(known: Numbers, missing: int, min_patients: int) -> Moments
     numbers = limit_outliers(known, persons, min_patients)
     if shows_few_patients(numbers, persons, min_patients) or not (deviation := float(numbers.std(ddof=1))):
         return None
-    decimals = min(_MOST_DECIMALS, _DIGITS - 1 - floor(log10(deviation)))
+    decimals = count_decimals(deviation / sqrt(len(numbers)))
     if 0 < missing < min_patients:  # a precise mean of whole numbers would give its hidden denominator away
         step = float(np.diff(np.unique(numbers)).min())
         decimals = min(decimals, floor(log10(len(known) + missing - min_patients) - log10(step)))

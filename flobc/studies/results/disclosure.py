@@ -1,9 +1,10 @@
-"""Decide which of a site's statistics may leave it (RESULTS-3 to RESULTS-7).
+"""Decide which of a site's statistics may leave it (RESULTS-3 to RESULTS-7, RESULTS-14 to RESULTS-16).
 
 **Theory of operation.** The site itself runs :func:`release` on what the sandbox has measured. A count from 1 to
-``min_patients - 1`` is *few*, and is hidden. Further counts are hidden until no total gives it away. Metrics depend on
-the number of events, so they leave only if that number may. Table 1 describes all patients, whichever rows were
-measured, so two reports have no difference there. This is a threshold rule, and no differential privacy.
+``min_patients - 1`` is *few*, and is hidden. Further counts are hidden until no total gives it away. Metrics are sums
+over the predictions of a public model, so each is an equation for the counts. They are rounded, and withheld where a
+reader could solve them. Table 1 describes all patients, whichever rows were measured, so two reports have no difference
+there. This is a threshold rule, and no differential privacy.
 """
 
 from __future__ import annotations
@@ -14,10 +15,24 @@ from collections.abc import Sequence
 from flobc.errors import DataError
 from flobc.learning.data.disclosure import count_needed_for_mean
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
-from flobc.studies.results.figures import Cell, Characteristic, Flow, Performance, SiteFigures, Withheld, shorten_name
+from flobc.studies.results.figures import (
+    EXCLUSIONS,
+    Cell,
+    Characteristic,
+    Flow,
+    Performance,
+    SiteFigures,
+    Withheld,
+    shorten_name,
+)
+from flobc.studies.results.rounding import round_estimate, round_performance
 
 SURVIVAL_CLASSES = ("censored", "event")
 UNNAMED_OUTCOME = "outcome"
+_FEW_INPUTS = 8
+"""With more categories, a table has over a thousand unknown counts, and a report some dozen rounded equations."""
+_THRESHOLDS_FOR_CATEGORIES = 20
+"""Times ``min_patients``. In a smaller table of categories, one patient moves the last digit of most metrics."""
 
 
 def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigures:
@@ -34,18 +49,34 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
     columns: tuple[Characteristic, ...] = ()
     if flow.patients:
         outcome = figures.outcome and _protect(_name_outcome(figures.outcome, encoding), min_patients)
-        columns = tuple(_protect(column, min_patients) for column in _list_public(figures.columns, encoding))
-    performance, withheld = _release_performance(figures, flow, outcome, min_patients)
-    return SiteFigures(
+        columns = tuple(
+            _withhold(column) if column.name in figures.withheld_parts else _protect(column, min_patients)
+            for column in _list_public(figures.columns, encoding)
+        )
+    if EXCLUSIONS in figures.withheld_parts:
+        flow = flow.model_copy(update={"ineligible": None, "without_outcome": None})
+    parts = (EXCLUSIONS, *(column.name for column in columns))
+    described = SiteFigures(
         rows=figures.rows,
         min_patients=min_patients,
         flow=flow,
         outcome=outcome,
         columns=columns,
         omitted_columns=figures.omitted_columns if columns else 0,
-        performance=performance,
-        withheld=withheld,
+        withheld_parts=tuple(name for name in parts if name in figures.withheld_parts),
     )
+    found = _release_performance(figures, described)
+    if isinstance(found, Performance):
+        return described.model_copy(update={"performance": round_performance(found)})
+    expected = figures.expected_events if found == "few_events" else None
+    return described.model_copy(
+        update={"withheld": found, "expected_events": expected and round_estimate(expected, min_patients)}
+    )
+
+
+def has_only_categories(figures: SiteFigures) -> bool:
+    """Return whether table 1 shows that a reader can list every input that the model can get."""
+    return {column.kind for column in figures.columns} == {"category"}
 
 
 def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]:
@@ -144,27 +175,44 @@ def _protect(column: Characteristic, min_patients: int) -> Characteristic:
     return Characteristic(name=column.name, kind=column.kind, cells=cells, moments=column.moments if has_mean else None)
 
 
-def _release_performance(
-    figures: SiteFigures, flow: Flow, outcome: Characteristic | None, min_patients: int
-) -> tuple[Performance | None, Withheld]:
-    """``flow`` and ``outcome`` are those that leave the site."""
+def _withhold(column: Characteristic) -> Characteristic:
+    cells = tuple(Cell(role=cell.role, name=cell.name, count=None) for cell in column.cells)
+    return Characteristic(name=column.name, kind=column.kind, cells=cells)
+
+
+def _is_solvable(described: SiteFigures, patients: int) -> bool:
+    """RESULTS-15. The answer follows from what leaves anyway, so it says nothing about a hidden cell."""
+    if described.min_patients == 1 or not has_only_categories(described) or len(described.columns) > _FEW_INPUTS:
+        return False
+    hides_cell = any(cell.count is None for column in described.columns for cell in column.cells)
+    return hides_cell or patients < _THRESHOLDS_FOR_CATEGORIES * described.min_patients
+
+
+def _release_performance(figures: SiteFigures, described: SiteFigures) -> Performance | Withheld:
+    """``described`` is all else that leaves the site. Reasons that depend on no outcome come first."""
+    flow = described.flow
+    min_patients = described.min_patients
     measured = figures.performance
     patients = flow.test if figures.rows == "test" else flow.patients
-    if measured is None:
-        return None, "few_patients" if figures.withheld and not patients else figures.withheld
+    if measured is None and not figures.withheld:
+        return ""
     if not patients or _is_few((flow.patients or 0) - patients, min_patients):
-        return None, "few_patients"
-    if not _may_state_events(measured, flow.patients or 0, outcome, min_patients):
+        return "few_patients"
+    if _is_solvable(described, patients):
+        return "few_alike"
+    if measured is None:
+        return figures.withheld
+    if not _may_state_events(measured, flow.patients or 0, described.outcome, min_patients):
         lead = measured.metrics["accuracy"].minus_constant if measured.kind == "classes" else None
         if measured.kind in ("binary", "survival") or (lead is not None and not lead.value):
-            return None, "few_events"
+            return "few_events"
         metrics = measured.metrics
         if measured.kind == "classes":  # the constant answer's accuracy is the share of its class
             metrics = {name: each.model_copy(update={"minus_constant": None}) for name, each in metrics.items()}
         measured = measured.model_copy(update={"events": None, "event_class": None, "metrics": metrics})
     if any(min(group.patients, group.smallest_cell) < min_patients for group in measured.groups):
         measured = measured.model_copy(update={"groups": ()})  # the other groups would give this one away
-    return measured, ""
+    return measured
 
 
 def _may_state_events(measured: Performance, patients: int, outcome: Characteristic | None, min_patients: int) -> bool:

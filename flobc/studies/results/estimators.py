@@ -24,6 +24,8 @@ Array = npt.NDArray[Any]
 
 _STEEPEST = 20.0
 """A log hazard ratio per standard deviation beyond this means that the risks order the events perfectly."""
+_LEAST_INFORMATION = 1e-6
+"""Less occurs only at the steepest slopes, where it is mostly rounding error."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -45,15 +47,10 @@ class Statistic:
 
 
 def build_estimate(value: float, error: float, degrees: int) -> Estimate | None:
-    """Return a rounded estimate, or None if it is not finite."""
+    """Return an estimate, or None if it is not finite."""
     if not (abs(value) <= LARGEST and error <= LARGEST):
         return None
-    return Estimate(value=round_statistic(value), error=round_statistic(error), degrees=max(1, degrees))
-
-
-def round_statistic(value: float) -> float:
-    """Keep six digits. Pooling needs no more, and further ones would only tell about single rows."""
-    return float(f"{value:.6g}")
+    return Estimate(value=float(value), error=float(error), degrees=max(1, degrees))
 
 
 def _undefined(like: Array) -> Statistic:
@@ -141,18 +138,22 @@ def compute_linear_slope(predicted: Array, observed: Array) -> Statistic:
 
 
 def compute_logistic_slope(logits: Array, is_event: Array) -> Statistic:
-    """Return the slope of the logistic regression of the outcome on the logit. **Source**: Cox 1958."""
-    cases = logits[is_event]
-    controls = logits[~is_event]
-    if not (len(cases) and len(controls) and cases.min() < controls.max() and controls.min() < cases.max()):
-        return _undefined(logits)  # without overlap, the slope is infinite
+    """Return the slope of the logistic regression of the outcome on the logit.
+
+    **Source**: Cox 1958, with the penalty of Firth 1993. Without it, the slopes of small sites are too steep, and
+    their mean calls a correct model miscalibrated.
+    """
+    if not np.ptp(logits) or is_event.all() or not is_event.any():
+        return _undefined(logits)
     design = np.stack([np.ones(len(logits)), (logits - logits.mean()) / logits.std()])  # (2, N)
 
-    def compute_score(coefficients: Array) -> tuple[Array, Array]:
+    def compute_score(coefficients: Array) -> Array:
         risks = special.expit(coefficients @ design)
-        return design @ (risks - is_event), (design * risks * (1 - risks)) @ design.T
+        weighted = design * risks * (1 - risks)
+        leverage = (np.linalg.pinv(weighted @ design.T) @ design * weighted).sum(0)
+        return np.asarray(design @ (is_event - risks + leverage * (0.5 - risks)))
 
-    fit = optimize.root(compute_score, np.zeros(2), jac=True, method="lm")
+    fit = optimize.root(compute_score, np.zeros(2), method="lm")
     if not fit.success:
         return _undefined(logits)
     fitted = special.expit(fit.x @ design)
@@ -182,7 +183,10 @@ def compute_expected_events(risks: Array, times: Array, is_event: Array) -> Arra
 
 
 def compute_cox_slope(risks: Array, times: Array, is_event: Array) -> Statistic:
-    """Return the slope of Cox's regression on the risk. **Source**: van Houwelingen 2000; Lin and Wei 1989."""
+    """Return the slope of Cox's regression on the risk.
+
+    **Source**: van Houwelingen 2000; Lin and Wei 1989; Heinze and Schemper 2001 for Firth's penalty.
+    """
     if not np.ptp(risks):
         return _undefined(risks)
     sets = _RiskSets(times, is_event)
@@ -193,7 +197,10 @@ def compute_cox_slope(risks: Array, times: Array, is_event: Array) -> Statistic:
         return np.asarray(sets.sum_at_risk(hazards * values) / sets.sum_at_risk(hazards))
 
     def compute_score(slope: float) -> float:
-        return float((inputs - average(inputs, slope))[is_event].sum())
+        mean, square, cube = (average(inputs**power, slope)[is_event] for power in (1, 2, 3))
+        information = max((square - mean**2).sum(), _LEAST_INFORMATION)
+        penalty = (cube - 3 * mean * square + 2 * mean**3).sum() / information / 2
+        return float((inputs[is_event] - mean).sum() + penalty)
 
     if not compute_score(-_STEEPEST) > 0 > compute_score(_STEEPEST):
         return _undefined(risks)

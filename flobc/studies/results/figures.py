@@ -25,13 +25,16 @@ MOST_GROUPS = 10
 """Calibration plots usually show tenths."""
 LARGEST = 1e40
 """It is above every float32, and its fourth power, which pooling needs, is finite."""
+EXCLUSIONS = "(exclusions)"
+"""The name of the part of a report with the numbers of excluded patients."""
 
 Rows = Literal["test", "all"]
 OutcomeKind = Literal["binary", "classes", "number", "survival", "other"]
 MetricName = Literal[
     "auc", "accuracy", "r2", "c_index", "own", "mae", "brier", "slope", "observed_expected", "mean_error"
 ]
-Withheld = Literal["", "few_patients", "few_events", "undefined"]
+Withheld = Literal["", "few_patients", "few_alike", "few_events", "undefined"]
+"""Why a site has no metrics. Only ``few_events`` depends on the outcomes, and so can bias those of the other sites."""
 METRICS: dict[OutcomeKind, tuple[MetricName, ...]] = {
     "binary": ("auc", "own", "brier", "slope", "observed_expected"),
     "classes": ("accuracy", "own", "brier", "slope", "observed_expected"),
@@ -176,6 +179,11 @@ class Performance(_Fields):
     is_higher_better: bool | None = None
     is_winsorised: bool = False
 
+    @property
+    def informative_patients(self) -> int:
+        """The patients with or without the event, whichever are fewer. If no events are stated, all patients."""
+        return self.patients if self.events is None else min(self.events, self.patients - self.events)
+
     @model_validator(mode="after")
     def _validate(self) -> Self:
         known = METRICS[self.kind]
@@ -192,6 +200,8 @@ class SiteFigures(_Fields):
 
     ``outcome`` and ``columns`` are table 1. It describes all ``flow.patients``, and lacks ``omitted_columns`` of a
     wide table. ``performance`` was measured on ``rows``. If a model was given but has none, ``withheld`` says why.
+    A site with too few events still states its ``expected_events``, which depend on no outcome. ``withheld_parts``
+    are the columns, or :data:`EXCLUSIONS`, that could be subtracted from an earlier report.
     """
 
     rows: Rows
@@ -202,6 +212,8 @@ class SiteFigures(_Fields):
     omitted_columns: Count = 0
     performance: Performance | None = None
     withheld: Withheld = ""
+    expected_events: Estimate | None = None
+    withheld_parts: Annotated[tuple[Name, ...], Field(max_length=MOST_COLUMNS + 1)] = ()
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
@@ -215,6 +227,7 @@ class SiteFigures(_Fields):
             counts = [cell.count for cell in column.cells]
             rest = patients - sum(filter(None, counts))
             _require(patients > 0 and (rest > 0 if None in counts else rest == 0), "cells must add up to the patients")
+        _require(not self.expected_events or 0 <= self.expected_events.value <= patients, "expected events must fit")
         measured = flow.test if self.rows == "test" else flow.patients
         _require(self.performance is None or self.performance.patients == measured, "the flow must fit the metrics")
         return self

@@ -32,7 +32,15 @@ from flobc.studies.results.cohort import (
     find_table_cohort,
 )
 from flobc.studies.results.disclosure import SURVIVAL_CLASSES, UNNAMED_OUTCOME
-from flobc.studies.results.figures import Characteristic, Performance, Rows, SiteFigures, Withheld, shorten_name
+from flobc.studies.results.figures import (
+    Characteristic,
+    Estimate,
+    Performance,
+    Rows,
+    SiteFigures,
+    Withheld,
+    shorten_name,
+)
 
 _CHEAP_WEIGHTS = 20_000
 """The default model of a table with up to some hundred inputs has fewer, and trains alone in seconds."""
@@ -127,37 +135,36 @@ class SiteData:
         table = self._cohort.first_rows
         name = self._encoding.get("label", {}).get("name", UNNAMED_OUTCOME)
         outcome = None
+        labels = None
         if classes := list_classes(self._encoding):
             labels = np.concatenate([part.labels for part in self.parts])
             persons = np.concatenate(self._cohort.persons)
             outcome = describe_classes(name, classes, labels, persons) if labels.ndim == 1 else None
         elif table is not None:
             outcome = describe_column(Column(name, "number"), table, min_patients)
-        columns: list[Characteristic] = []
-        omitted = 0
-        if table is not None:
-            columns, omitted = describe_columns(table, read_encoding(self._encoding, "The task"), min_patients)
-        return SiteFigures(
-            rows=rows,
-            min_patients=min_patients,
-            flow=self._cohort.count_flow(),
-            outcome=outcome,
-            columns=tuple(columns),
-            omitted_columns=omitted,
-        )
+        figures = SiteFigures(rows=rows, min_patients=min_patients, flow=self._cohort.count_flow(), outcome=outcome)
+        if table is None:
+            return figures
+        encoding = read_encoding(self._encoding, "The task")
+        columns, omitted = describe_columns(table, encoding, min_patients)
+        figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": omitted})
+        return self._cohort.add_sketches(figures, encoding, labels)
 
     def measure(
         self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
     ) -> SiteFigures:
         """Like :func:`measure_site`, but ``alone`` is the model that the site has trained by itself."""
-        fields = dict(self.describe(rows, min_patients))
+        described = self.describe(rows, min_patients)
+        fields = dict(described)
         if not self._encoding:
             model = task.initial_vector(0) if vector is None else vector
             fields["outcome"] = self._describe_outcome(task, model, min_patients)
         if vector is not None:
             found = self._measure_performance(task, vector, rows, min_patients, alone)
             fields["withheld" if isinstance(found, str) else "performance"] = found
-        return SiteFigures(**fields)
+            if found == "few_events" and rows == "all":
+                fields["expected_events"] = self._expect_events(task, vector)
+        return type(described)(**fields)
 
     def count_sample(self, task: Task, vector: Vector, rows: Indices) -> tuple[int, tuple[int, ...]]:
         """Return the patients in these validation rows, and those of each class, if any. **Shapes**: (D,), (N,)."""
@@ -199,6 +206,12 @@ class SiteData:
         label = self._encoding.get("label", {})
         mean, scale = self._encoding.get("target", (label.get("mean", 0.0), label.get("scale", 1.0)))
         return Outcomes(kind, mean + scale * predicted, mean + scale * observed)
+
+    def _expect_events(self, task: Task, vector: Vector) -> Estimate | None:
+        from flobc.studies.results.performance import estimate_expected_events  # noqa: PLC0415 - scipy loads slowly
+
+        outcomes = self._predict(task, vector, self.parts)
+        return outcomes and estimate_expected_events(outcomes, np.concatenate(self._cohort.persons))
 
     def _measure_performance(
         self, task: Task, vector: Vector, rows: Rows, min_patients: int, alone: Vector | None

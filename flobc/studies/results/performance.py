@@ -11,13 +11,14 @@ import numpy as np
 from scipy import special
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.data.disclosure import count_needed_for_mean
 from flobc.learning.task_api.calls import evaluate_with_metric
 from flobc.learning.task_api.capabilities import Outcomes
 from flobc.learning.task_api.task import DatasetExamples, Examples, Indices, Task, Vector
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.studies.results import estimators
 from flobc.studies.results.cohort import count_classes, count_persons, limit_outliers, shows_few_patients
-from flobc.studies.results.estimators import Array, Statistic, build_estimate, compute_mean, round_statistic
+from flobc.studies.results.estimators import Array, Statistic, build_estimate, compute_mean
 from flobc.studies.results.figures import (
     LARGEST,
     METRICS,
@@ -41,6 +42,8 @@ _RESAMPLING_BUDGET = 10**9
 """Resamples times examples times weights. A dense model needs about a second for this."""
 _DEFINED = 0.9
 """If a smaller share of the resamples defines a metric, their spread is not a standard error."""
+_SAME_PREDICTION = 1e-5
+"""Equal inputs at different places of a batch can give outputs that differ by this share of the largest."""
 
 Statistics = dict[MetricName, Statistic]
 
@@ -70,9 +73,11 @@ def measure_outcomes(
     if not np.isfinite(outcomes.predicted).all():
         return "undefined"
     kind = _find_kind(outcomes)
+    if withheld := _judge_predictions(kind, outcomes, persons, min_patients):
+        return withheld
     limited = _limit(outcomes, persons, min_patients)
     if kind == "number" and shows_few_patients(limited.observed, persons, min_patients):
-        return "few_patients"
+        return "few_events"
     calibration = _calibrate(kind, limited)
     groups = _list_groups(calibration, persons, min_patients)
     has_events = _count_smallest_cell(calibration.observed, persons) >= min_patients
@@ -105,6 +110,41 @@ def measure_outcomes(
         groups=groups,
         is_winsorised=not is_same,
     )
+
+
+def estimate_expected_events(outcomes: Outcomes, persons: Indices) -> Estimate | None:
+    """Return the sum of the predicted risks, if the outcome has two classes and each patient one row (RESULTS-16)."""
+    if _find_kind(outcomes) != "binary" or count_persons(persons) < len(persons):
+        return None
+    return compute_mean(len(persons) * special.softmax(outcomes.predicted, axis=1)[:, 1]).estimate(persons)
+
+
+def _judge_predictions(kind: OutcomeKind, outcomes: Outcomes, persons: Indices, min_patients: int) -> Withheld:
+    """The metrics of few different predictions amount to their table with the outcome. It must have no few count."""
+    needed = count_needed_for_mean(min_patients)
+    if count_persons(persons) < needed:
+        return "few_patients"
+    alike = _number_predictions(outcomes.predicted)
+    if alike.max() + 1 >= needed:
+        return ""
+
+    def has_few(cells: Array) -> bool:
+        return any(count_persons(persons[cells == cell]) < min_patients for cell in np.unique(cells))
+
+    if has_few(alike):
+        return "few_alike"
+    labels = outcomes.observed[:, 1] if kind == "survival" else outcomes.observed
+    return "few_events" if kind != "number" and has_few(labels * needed + alike) else ""
+
+
+def _number_predictions(predicted: Array) -> Indices:
+    """Return the same number, from 0 on, for rows with the same prediction. **Shapes**: (N,) or (N, classes)."""
+    scores = predicted
+    if predicted.ndim > 1:  # with irrational factors, different logits have different sums
+        scores = (predicted - predicted[:, :1]) @ np.sin(np.arange(predicted.shape[1]))
+    values, places = np.unique(scores, return_inverse=True)
+    is_new = np.diff(values, prepend=values[0]) > _SAME_PREDICTION * np.abs(values).max()
+    return np.asarray(is_new.cumsum()[places])
 
 
 def _find_kind(outcomes: Outcomes) -> OutcomeKind:
@@ -187,7 +227,9 @@ def _count_smallest_cell(observed: Array, persons: Indices) -> int:
 def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int) -> tuple[RiskGroup, ...]:
     """Return groups by quantiles of the score. Neighbours are merged until no group shows few patients."""
     count = min(MOST_GROUPS, max(1, count_persons(persons) // _GROUP_PATIENTS))
-    quantile = np.searchsorted(np.quantile(calibration.score, np.arange(1, count) / count), calibration.score)
+    # Equal scores are divided at random, because the size of a group would otherwise count the patients with an input.
+    order = np.lexsort((np.random.default_rng(0).permutation(len(persons)), calibration.score))
+    quantile = np.argsort(order) * count // len(order)
 
     def is_enough(rows: Array) -> bool:
         if _count_smallest_cell(calibration.observed[rows], persons[rows]) < min_patients:
@@ -203,7 +245,7 @@ def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int)
         rows = (start <= quantile) & (quantile < stop)
         influence = compute_mean(calibration.varying[rows]).influence
         observed = Statistic(calibration.observed[rows].mean(), influence).estimate(persons[rows])
-        predicted = round_statistic(calibration.predicted[rows].mean())
+        predicted = float(calibration.predicted[rows].mean())
         if observed is None or not abs(predicted) <= LARGEST:
             return ()
         smallest = _count_smallest_cell(calibration.observed[rows], persons[rows])

@@ -10,15 +10,20 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 from scipy import optimize, special
 
 from flobc.studies.results.figures import LARGEST, Estimate, MetricName, OutcomeKind
+from flobc.studies.results.rounding import count_decimals
 
-_UPPER = 0.975
+_ALPHA = 0.05
 _FEWEST_FOR_PREDICTION = 3
 """A prediction interval has two degrees of freedom fewer than there are sites."""
+_LEAST_RISK = 1e-9
+_LARGEST_SHIFT = 30.0
+"""Of the log odds. This raises the least risk to nearly 1."""
 _GRID = np.concatenate([[0], np.geomspace(1e-6, 1, 60)])
 """The likelihood of the variance between sites may have two maxima, so a coarse search precedes the exact one."""
 
@@ -40,9 +45,9 @@ class Scale:
         return (float(value), float(error)) if math.isfinite(value) and 1 / LARGEST < error < LARGEST else None
 
     @np.errstate(all="ignore")
-    def surround(self, value: float, error: float, degrees: int) -> tuple[float, float]:
+    def surround(self, value: float, error: float, degrees: int, tests: int = 1) -> tuple[float, float]:
         """Return the ends of Student's interval, in the original unit, for a value and an error on this scale."""
-        half = special.stdtrit(degrees, _UPPER) * error
+        half = special.stdtrit(degrees, 1 - _ALPHA / tests / 2) * error
         return float(self.invert(value - half)), float(self.invert(value + half))
 
 
@@ -63,10 +68,20 @@ _SCALES: dict[MetricName, Scale] = {
 
 @dataclass(frozen=True)
 class Interval:
-    """A value, and the ``ends`` of its 95 % interval if it has one."""
+    """A value, and the ``ends`` of its 95 % interval if it has one. Only its first ``decimals`` mean anything."""
 
     value: float
     ends: tuple[float, float] | None
+    decimals: int | None = None
+
+
+class EventCount(NamedTuple):
+    """A site's patients, the sum of their predicted risks, and the bounds of their number of events."""
+
+    patients: int
+    expected: float
+    fewest: int
+    most: int
 
 
 @dataclass(frozen=True)
@@ -94,10 +109,48 @@ def get_outcome_scale(kind: OutcomeKind) -> Scale:
     return {"number": LINEAR, "survival": LOG}.get(kind, LOGIT)
 
 
-def compute_interval(estimate: Estimate, scale: Scale = LINEAR) -> Interval:
-    """Return an estimate with its interval. One without any spread, such as an AUC of 1, has none."""
+def compute_interval(estimate: Estimate, scale: Scale = LINEAR, tests: int = 1) -> Interval:
+    """Return an estimate with its interval. One without any spread, such as an AUC of 1, has none.
+
+    The intervals of this many ``tests`` hold together in 95 % of the studies. **Source**: Bonferroni's inequality.
+    """
     converted = scale.convert(estimate)
-    return Interval(estimate.value, converted and scale.surround(*converted, estimate.degrees))
+    ends = converted and scale.surround(*converted, estimate.degrees, tests)
+    return Interval(estimate.value, ends, count_decimals(estimate.error) if estimate.error else None)
+
+
+@np.errstate(all="ignore")
+def fit_observed_expected(sites: Sequence[EventCount]) -> Interval:
+    """Return the O/E of all sites, of which some state only bounds of their events (RESULTS-16).
+
+    Each site's events are binomial, and the odds of all sites are off by one factor. Patients with different risks vary
+    less than that, so the interval is a little too wide.
+
+    **Source**: the likelihood of grouped data (Heitjan 1989), with the interval of its ratio.
+    """
+    patients, expected, fewest, most = np.array(sites, dtype=float).T
+    logits = special.logit(np.clip(expected / patients, _LEAST_RISK, 1 - _LEAST_RISK))
+    counts = fewest[:, None] + np.arange((most - fewest).max() + 1)  # (sites, possible counts)
+    others = patients[:, None] - counts
+    ways = np.where(counts <= most[:, None], -special.betaln(counts + 1, others + 1), -np.inf)
+
+    def compute_deviance(shift: float) -> float:
+        shifted = logits[:, None] + shift
+        terms = ways + counts * special.log_expit(shifted) + others * special.log_expit(-shifted)
+        return float(-2 * special.logsumexp(terms, axis=1).sum())
+
+    def convert(shift: float) -> float:
+        return float(patients @ special.expit(logits + shift) / (patients @ special.expit(logits)))
+
+    best = optimize.minimize_scalar(compute_deviance, bounds=(-_LARGEST_SHIFT, _LARGEST_SHIFT))
+    limit = best.fun + special.chdtri(1, _ALPHA)
+
+    def find_end(bound: float) -> float:
+        if compute_deviance(bound) <= limit:
+            return convert(bound)
+        return convert(optimize.brentq(lambda shift: compute_deviance(shift) - limit, best.x, bound))
+
+    return Interval(convert(best.x), (find_end(-_LARGEST_SHIFT), find_end(_LARGEST_SHIFT)), decimals=2)
 
 
 def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:

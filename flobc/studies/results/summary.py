@@ -1,14 +1,24 @@
-"""Arrange the sites' performance for the page, and say in a sentence what it means (RESULTS-10 to RESULTS-12)."""
+"""Arrange the sites' performance for the page, and say what it means (RESULTS-10 to RESULTS-12, RESULTS-16)."""
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Literal
 
-from flobc.studies.results.figures import METRICS, MetricName, OutcomeKind, Performance
-from flobc.studies.results.pooling import Interval, RandomEffects, compute_interval, fit_random_effects, get_scale, pool
+from flobc.studies.results.figures import METRICS, MetricName, OutcomeKind, Performance, SiteFigures
+from flobc.studies.results.pooling import (
+    EventCount,
+    Interval,
+    RandomEffects,
+    compute_interval,
+    fit_observed_expected,
+    fit_random_effects,
+    get_scale,
+    pool,
+)
 from flobc.studies.results.results import Results, SiteResult
 from flobc.text.formatting import show_count
 
@@ -32,24 +42,33 @@ _IDEAL: dict[MetricName, float] = {"slope": 1.0, "observed_expected": 1.0, "mean
 _WITHHELD = {
     "": "no model was measured",
     "few_patients": "withheld: too few patients",
+    "few_alike": "withheld: too few patients have the same inputs",
     "few_events": "withheld: too few patients with or without the event",
     "undefined": "the model's outputs define no metric",
 }
+_SAFE_THRESHOLDS = 4
+"""A site with this many times ``min_patients`` events would hardly ever have too few, so it was not selected."""
+_HANDFUL = 30
+"""With fewer events, the interval of an AUC is about 0.2 wide. Validation studies should have 100."""
+_WIDEST_BOUNDS = 1000
+"""Wider bounds of a site's events say too little to be worth adding up their likelihood."""
 _PLAIN = (1e-6, 1e9)
 """Outside this range, a number is shorter with an exponent."""
 
 
-def show_numbers(*values: float) -> list[str]:
-    """Return numbers with three decimals, or with enough that the largest has two significant digits."""
+def show_numbers(*values: float, decimals: int | None = None) -> list[str]:
+    """Return numbers with these ``decimals``. The default is three, or enough for two digits of the largest."""
     largest = max(map(abs, values)) or 1.0
-    style = f"z.{max(3, 1 - math.floor(math.log10(largest)))}f" if _PLAIN[0] <= largest < _PLAIN[1] else "z.3g"
+    if decimals is None:
+        decimals = max(3, 1 - math.floor(math.log10(largest)))
+    style = f"z.{max(0, decimals)}f" if _PLAIN[0] <= largest < _PLAIN[1] else "z.3g"
     return [format(value, style) for value in values]
 
 
 def show_value_and_ends(interval: Interval) -> list[str]:
     """Return an interval's numbers. An end that would round to 0 gets more digits, because its sign is a verdict."""
     ends = interval.ends or ()
-    value, *texts = show_numbers(interval.value, *ends)
+    value, *texts = show_numbers(interval.value, *ends, decimals=interval.decimals)
     return [
         value,
         *(show_numbers(end)[0] if end and not float(text) else text for end, text in zip(ends, texts, strict=True)),
@@ -57,19 +76,23 @@ def show_value_and_ends(interval: Interval) -> list[str]:
 
 
 def show_interval(interval: Interval, prefix: str = "") -> str:
-    """Return a text such as ``0.817 (0.700 to 0.920)``."""
+    """Return a text such as ``0.82 (0.70 to 0.92)``."""
     value, *ends = show_value_and_ends(interval)
     return f"{value} ({prefix}{ends[0]} to {ends[1]})" if ends else f"{value} (no interval)"
 
 
 @dataclass(frozen=True)
 class Line:
-    """One site, or several pooled ones. If nothing was ``measured``, ``gap`` says why."""
+    """One site, or several pooled ones. If nothing was ``measured``, ``gap`` says why.
+
+    ``is_selected``: the outcomes have decided which sites it pools. It then has only the main metric (RESULTS-16).
+    """
 
     name: str
     measured: tuple[Performance, ...]
     gap: str = ""
     is_pooled: bool = False
+    is_selected: bool = False
 
     @property
     def patients(self) -> int:
@@ -85,14 +108,20 @@ class Line:
     def narrow(self, metric: MetricName, rival: Rival) -> Line:
         """Return the line of those sites that compared this metric with the rival's."""
         kept = tuple(each for each in self.measured if metric in each.metrics and getattr(each.metrics[metric], rival))
-        return build_pooled_line(kept) if self.is_pooled else Line(self.name, kept, self.gap or "not compared")
+        if self.is_pooled:
+            return build_pooled_line(kept, is_selected=self.is_selected)
+        return Line(self.name, kept, self.gap or "not compared")
 
-    def estimate(self, metric: MetricName) -> Interval | None:
-        """Return the metric, or None unless all sites have it."""
-        if not self.measured or any(metric not in each.metrics for each in self.measured):
+    def is_biased(self, metric: MetricName) -> bool:
+        """Return whether the choice of the sites distorts this metric."""
+        return self.is_selected and any(metric != METRICS[each.kind][0] for each in self.measured)
+
+    def estimate(self, metric: MetricName, tests: int = 1) -> Interval | None:
+        """Return the metric, or None unless all sites have it. See ``compute_interval`` for ``tests``."""
+        if not self.measured or self.is_biased(metric) or any(metric not in each.metrics for each in self.measured):
             return None
         pooled = pool([each.metrics[metric].model for each in self.measured], self._weights)
-        return compute_interval(pooled, get_scale(metric))
+        return compute_interval(pooled, get_scale(metric), tests)
 
     def compare(self, metric: MetricName, rival: Rival) -> Interval | None:
         """Return the model's metric minus the rival's, or None unless all sites have both."""
@@ -100,7 +129,9 @@ class Line:
         if own is None or self.narrow(metric, rival).measured != self.measured:
             return None
         if rival == "minus_constant" and (chance := CHANCE.get(metric)) is not None:  # so that both intervals agree
-            return Interval(own.value - chance, own.ends and (own.ends[0] - chance, own.ends[1] - chance))
+            return replace(
+                own, value=own.value - chance, ends=own.ends and (own.ends[0] - chance, own.ends[1] - chance)
+            )
         return compute_interval(pool([getattr(each.metrics[metric], rival) for each in self.measured], self._weights))
 
     def fit_random_effects(self, metric: MetricName) -> RandomEffects | None:
@@ -114,28 +145,67 @@ class Line:
         return [each.patients for each in self.measured]
 
 
-def build_pooled_line(measured: tuple[Performance, ...]) -> Line:
+def build_pooled_line(measured: tuple[Performance, ...], *, is_selected: bool = False) -> Line:
     """Return the line that pools these sites."""
-    return Line(f"Pooled, {show_count(len(measured), 'site')}", measured, is_pooled=True)
+    return Line(f"Pooled, {show_count(len(measured), 'site')}", measured, is_pooled=True, is_selected=is_selected)
 
 
 @dataclass(frozen=True)
 class Stratum:
-    """Sites that are shown together. ``clause`` describes them in a sentence; without one, they are not pooled."""
+    """Sites that are shown together. ``clause`` describes them in a sentence; without one, they are not pooled.
+
+    ``reports`` are the statistics of those that count, and of those that would if they had more events.
+    """
 
     title: str
     clause: str
     sites: tuple[Line, ...]
+    reports: tuple[SiteFigures, ...]
+
+    @property
+    def lacks_sites(self) -> bool:
+        """Whether a site has withheld its metrics because of its outcomes."""
+        return any(each.performance is None for each in self.reports)
 
     @property
     def pooled(self) -> Line:
         """The line of all sites that count."""
-        return build_pooled_line(tuple(each for site in self.sites for each in site.measured if self.clause))
+        has_close_site = any(
+            each.performance and each.performance.informative_patients < _SAFE_THRESHOLDS * each.min_patients
+            for each in self.reports
+        )
+        measured = tuple(each.performance for each in self.reports if each.performance)
+        return build_pooled_line(measured, is_selected=self.lacks_sites and has_close_site)
+
+    def estimate_overall_ratio(self) -> Interval | None:
+        """Return the O/E with the sites that have too few events, if there are any, and all allow it (RESULTS-16)."""
+        counts = list(map(_count_events, self.reports))
+        return fit_observed_expected(list(filter(None, counts))) if self.lacks_sites and all(counts) else None
 
     @property
     def lines(self) -> tuple[Line, ...]:
         """The sites, and their pooled line if there are several."""
         return (*self.sites, self.pooled) if len(self.pooled.measured) > 1 else self.sites
+
+
+def _count_events(figures: SiteFigures) -> EventCount | None:
+    """Test rows will not do. They are drawn within each class, so their events are not binomial."""
+    patients = figures.flow.patients
+    cells = figures.outcome.cells if figures.outcome else ()
+    if not patients or figures.rows != "all" or figures.flow.has_repeated_rows or len(cells) != 2:
+        return None
+    others, events = cells
+    few = min(figures.min_patients - 1, patients)
+    if events.count is not None:
+        bounds = (events.count, events.count)
+    elif events.is_few != others.is_few and 0 < few <= _WIDEST_BOUNDS:
+        bounds = (1, few) if events.is_few else (patients - few, patients - 1)
+    else:
+        return None
+    if figures.performance is None:
+        return figures.expected_events and EventCount(patients, figures.expected_events.value, *bounds)
+    ratio = figures.performance.metrics.get("observed_expected")
+    return EventCount(patients, bounds[0] / ratio.model.value, *bounds) if ratio and ratio.model.value else None
 
 
 def _identify(performance: Performance) -> tuple[OutcomeKind, str]:
@@ -183,17 +253,25 @@ class PerformanceSummary:
         """Return the result: one sentence for the sites that trained, and one for external sites."""
         if self.results.kind == "description":
             return [self._count_patients()]
-        sentences = [self._state(stratum) for stratum in self.strata if stratum.pooled.measured]
+        sentences = [
+            self._warn_of_size(stratum.pooled) + self._state(stratum)
+            for stratum in self.strata
+            if stratum.pooled.measured
+        ]
         return sentences or [
-            "The model's performance is unknown, because no site released figures of patients who are new to it."
+            "The model's performance is unknown, because no site released metrics of patients who are new to it."
         ]
 
     def list_cautions(self) -> list[str]:
         """Return what a reader of the headlines must also know."""
         sites = self.results.sites
-        gaps = [f"{line.name} ({line.gap})" for stratum in self.strata for line in stratum.sites if line.gap]
+        reasons = {line.name: line.gap for stratum in self.strata for line in stratum.sites}
         if self.results.kind == "description":
-            gaps = [f"{site.name} ({gap})" for site in sites if (gap := describe_gap(site))]
+            reasons = {site.name: describe_gap(site) for site in sites}
+        gaps = [
+            f"{', '.join(name for name in reasons if reasons[name] == gap)} ({gap})"
+            for gap in dict.fromkeys(filter(None, reasons.values()))
+        ]
         cautions = [sentence for stratum in self.strata for sentence in self._doubt_calibration(stratum)]
         measured = [(site, site.figures) for site in sites if site.figures and site.figures.performance]
         lines = [line for stratum in self.strata if len(stratum.pooled.measured) > 1 for line in stratum.sites]
@@ -202,15 +280,19 @@ class PerformanceSummary:
                 line.name for line in lines if self.judge(line, self.main, "minus_constant") == "worse"
             ],
             "The result lacks {}.": gaps,
-            "The rows of {} may have trained the model, so their figures may be too good, and are not pooled.": [
+            "At {}, the model's inputs have so few combinations that its metrics would reveal patients; merge rare "
+            "values, or add a numeric input.": [
+                site.name for site in sites if site.figures and site.figures.withheld == "few_alike"
+            ],
+            "The rows of {} may have trained the model, so their metrics may be too good, and are not pooled.": [
                 site.name for site, _ in measured if site.may_have_trained
             ],
-            "At {}, test patients also have rows that trained or chose the model, so the figures may be too good; "
+            "At {}, test patients also have rows that trained or chose the model, so the metrics may be too good; "
             "repeat this with --group-by.": [
                 site.name for site, figures in measured if figures.rows == "test" and figures.flow.has_shared_patients
             ],
             "At {}, extreme outcomes or predictions were winsorised to protect single patients, so the real errors "
-            "may be larger.": [
+            "may be larger, and there is no verdict on calibration.": [
                 site.name for site, each in measured if each.performance and each.performance.is_winsorised
             ],
         }
@@ -221,12 +303,20 @@ class PerformanceSummary:
         if self.results.kind == "leave-one-site-out":
             external = ("Each site, left out of training in turn", "left out of training in turn")
         kinds = (("Sites that trained", "that trained the model"), external, ("Rows that may have trained it", ""))
-        lines: list[list[Line]] = [[], [], []]
+        members: list[list[SiteResult]] = [[], [], []]
         for site in self.results.sites:
             # A site without statistics may be marked neither way, although no site of such a study trains.
             is_external = site.is_external or (site.figures is None and self.results.kind != "training")
-            lines[2 if site.may_have_trained else is_external].append(self._build_line(site))
-        return [Stratum(*kind, tuple(sites)) for kind, sites in zip(kinds, lines, strict=True) if sites]
+            members[2 if site.may_have_trained else is_external].append(site)
+        return [self._build_stratum(*kind, sites) for kind, sites in zip(kinds, members, strict=True) if sites]
+
+    def _build_stratum(self, title: str, clause: str, sites: list[SiteResult]) -> Stratum:
+        reports = (
+            each
+            for each in (site.figures for site in sites if site.figures and clause)
+            if (each.performance in self.measured if each.performance else each.withheld == "few_events")
+        )
+        return Stratum(title, clause, tuple(map(self._build_line, sites)), tuple(reports))
 
     def _build_line(self, site: SiteResult) -> Line:
         if site.figures is None:
@@ -243,6 +333,15 @@ class PerformanceSummary:
             return "No site released its number of patients."
         sites = _show_part(len(known), len(self.results.sites))
         return f"There are {sum(known):,} eligible patients with an outcome at {sites}."
+
+    def _warn_of_size(self, line: Line) -> str:
+        counts = {"patients": line.patients}
+        if self.kind in ("binary", "survival") and line.events is not None:
+            counts["events"] = line.events
+            if self.kind == "binary":
+                counts["patients without the event"] = line.patients - line.events
+        scarce = min(counts, key=counts.__getitem__)
+        return f"This result rests on only {counts[scarce]} {scarce}. " if counts[scarce] < _HANDFUL else ""
 
     def _state(self, stratum: Stratum) -> str:
         line = stratum.pooled
@@ -270,15 +369,33 @@ class PerformanceSummary:
             f"{rival}{f', and {brier}' if is_worse else ''}."
         )
 
-    def _doubt_calibration(self, stratum: Stratum) -> list[str]:
+    def _doubt_calibration(self, stratum: Stratum) -> Iterator[str]:
+        line = stratum.pooled
+        # Winsorising moves the slope and the mean error. Its own caution says that there is no verdict.
+        is_intact = not any(each.is_winsorised for each in line.measured)
+        found = {metric: each for metric in _IDEAL if is_intact and (each := line.estimate(metric))}
+        tested = {metric: line.estimate(metric, tests=len(found)) for metric in found}
+        overall = stratum.estimate_overall_ratio()
+        if overall is not None:
+            found["observed_expected"] = tested["observed_expected"] = overall
         faults = [
-            f"the {self.get_title(metric)} is {show_interval(found)} instead of {ideal:g}"
-            for metric, ideal in _IDEAL.items()
-            if (found := stratum.pooled.estimate(metric)) and found.ends and not found.ends[0] <= ideal <= found.ends[1]
+            f"the {self.get_title(metric)} is {show_interval(found[metric])} instead of {_IDEAL[metric]:g}"
+            for metric, each in tested.items()
+            if each and each.ends and not each.ends[0] <= _IDEAL[metric] <= each.ends[1]
         ]
-        if not faults:
-            return []
-        return [f"Predictions are miscalibrated at the sites {stratum.clause}: {', and '.join(faults)}."]
+        if faults:
+            yield f"Predictions are miscalibrated at the sites {stratum.clause}: {', and '.join(faults)}."
+        if overall is not None:
+            yield (
+                f"With those that have too few events, the O/E of {show_count(len(stratum.reports), 'site')} "
+                f"{stratum.clause} is {show_interval(overall, '95 % CI ')}."
+            )
+        if line.is_selected:
+            yield (
+                f"Of the sites {stratum.clause}, only those with enough events released metrics, which biases their "
+                f"own calibration. So only their {self.get_title(self.main)} is pooled"
+                f"{'' if overall else ', and there is no verdict on calibration'}."
+            )
 
 
 def describe_gap(site: SiteResult) -> str:

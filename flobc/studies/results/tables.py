@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Literal
 
-from flobc.studies.results.figures import Cell, Characteristic, MetricName, Moments, SiteFigures
+from flobc.studies.results.figures import EXCLUSIONS, Cell, Characteristic, MetricName, Moments, SiteFigures
 from flobc.studies.results.pooling import Interval, compute_interval, get_outcome_scale, get_scale
 from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.results.summary import (
@@ -36,6 +36,7 @@ _FLOW = {
     "validation": "Choice of the model",
     "test": "Test",
 }
+_BIASED = "not pooled, because sites with few events are missing"
 _VERDICTS = {"better": "better", "worse": "worse", "unclear": "not clearly different", None: ABSENT}
 
 Value = str | Interval
@@ -149,6 +150,8 @@ def _read_flow(figures: SiteFigures, step: str) -> tuple[str, Bounds]:
     if (count := counts[step]) is not None:
         return str(count), (count, count)
     if step in ("validation", "test"):  # either may be hidden only for the other's sake
+        return HIDDEN, None
+    if step in ("ineligible", "without_outcome") and EXCLUSIONS in figures.withheld_parts:
         return HIDDEN, None
     return f"fewer than {figures.min_patients}", (1, figures.min_patients - 1)
 
@@ -274,7 +277,8 @@ def _build_heterogeneity(summary: PerformanceSummary) -> ResultTable:
         for metric in summary.metrics if len(stratum.pooled.measured) > 1 else ():
             name = capitalise(summary.get_title(metric))
             if (fit := stratum.pooled.fit_random_effects(metric)) is None:
-                rows.append(Row(stratum.title, name, ("a site has no interval for it",), "gap"))
+                gap = _BIASED if stratum.pooled.is_biased(metric) else "a site has no interval for it"
+                rows.append(Row(stratum.title, name, (gap,), "gap"))
                 continue
             prediction = show_value_and_ends(fit.prediction)[1:] if fit.prediction else [ABSENT, ABSENT]
             p_value = "< 0.001" if fit.p_value < 0.001 else f"{fit.p_value:.3f}"
@@ -296,7 +300,7 @@ def list_points(line: Line) -> list[tuple[int, float, Interval]]:
 
 def _build_calibration(summary: PerformanceSummary) -> ResultTable:
     rows = [
-        Row(line.name, str(number), (str(patients), *show_numbers(predicted), observed))
+        Row(line.name, str(number), (str(patients), *show_numbers(predicted, decimals=observed.decimals), observed))
         for stratum in summary.strata
         for line in stratum.sites
         for number, (patients, predicted, observed) in enumerate(list_points(line), 1)
@@ -308,7 +312,7 @@ def _build_comparison(summary: PerformanceSummary, rival: Rival, title: str) -> 
     rows = []
     for metric in summary.metrics:
         for stratum in summary.strata:
-            lines = [line.narrow(metric, rival) for line in stratum.lines]
+            lines = [line.narrow(metric, rival) for line in stratum.lines if not line.is_biased(metric)]
             section = f"{stratum.title}: {summary.get_title(metric)}"
             if any(line.measured for line in lines):
                 rows += [_build_row(section, line, _compare(summary, line, metric, rival)) for line in lines]
@@ -321,7 +325,8 @@ def _compare(summary: PerformanceSummary, line: Line, metric: MetricName, rival:
     if own is None or difference is None:
         return []
     verdict = _VERDICTS[summary.judge(line, metric, rival)]
-    return [*show_numbers(own.value, own.value - difference.value), difference, verdict]
+    decimals = min((each.decimals for each in (own, difference) if each.decimals is not None), default=None)
+    return [*show_numbers(own.value, own.value - difference.value, decimals=decimals), difference, verdict]
 
 
 def _build_sites(summary: PerformanceSummary) -> ResultTable:
@@ -335,6 +340,9 @@ def _build_sites(summary: PerformanceSummary) -> ResultTable:
             report = f"reported; hides counts below {figures.min_patients}"
             if figures.flow.has_repeated_rows:
                 remarks.append("some patients have several rows")
+            if figures.withheld_parts:
+                parts = ", ".join(figures.withheld_parts)
+                remarks.append(f"hides {parts}, which could be subtracted from an earlier report")
             if figures.omitted_columns:
                 remarks.append(f"table 1 lacks its last {figures.omitted_columns} columns")
         cells = (report, "; ".join(remarks) or "none")

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from flobc.studies.results.figures import SiteFigures
+from flobc.studies.results.patient_sets import SketchedFigures
 
 Topic = Literal["packages", "device", "model", "columns", "data", "codes", "units", "size", "training"]
 """What a check examines. Other members learn at most this one word."""
@@ -52,7 +53,7 @@ class Check(_Model):
     trained: _Count = 0
     validated: _Count = 0
     sampled_classes: tuple[_Count, ...] = ()
-    figures: SiteFigures | None = None
+    figures: SketchedFigures | SiteFigures | None = None
 
     @property
     def error(self) -> Finding | None:

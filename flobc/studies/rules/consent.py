@@ -27,7 +27,8 @@ from flobc.protocol.update_protection import get_protection
 from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_readable, is_unknown
 from flobc.studies.rules.board import Board, BoardStudy
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
-from flobc.studies.rules.disclosure import CohortSummary, Exposure, describe_cohort, describe_misfit, may_validate
+from flobc.studies.rules.differencing import CohortSummary, describe_cohort
+from flobc.studies.rules.disclosure import Exposure, describe_misfit, may_validate
 from flobc.studies.rules.policy import Rule, SitePolicy
 from flobc.study_proof.documents import validate_text
 from flobc.study_proof.federation import FederationFile

@@ -7,19 +7,19 @@ a schema               ``flobc.studies.site.proposal_disclosure`` applies both i
 updates                ``judge_check`` refuses too few patients, and ``find_refusal`` keeps the budget
 a validator's losses   ``may_validate``
 an error               ``describe_misfit``: one word
-counts and results     ``build_report``
+counts and results     ``build_report``, without what ``differencing`` finds too close to earlier reports
 =====================  ==========================================================================================
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from flobc.protocol.encoding import U64
-from flobc.studies.results.disclosure import release
+from flobc.studies.results.disclosure import has_only_categories, release
 from flobc.studies.results.figures import SiteFigures
-from flobc.studies.rules.checks import Check, Finding, SiteMeasurement, build_failure
+from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, SiteMeasurement, build_failure
+from flobc.studies.rules.differencing import CohortSummary, describe_cohort, describe_difference, list_disclosing_parts
 from flobc.studies.rules.policy import DatasetPolicy
 from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.records import Gap, Proposal, Report, format_figures
@@ -33,31 +33,6 @@ class Exposure:
 
     is_external: bool = False
     may_have_trained: bool = False
-
-
-@dataclass(frozen=True)
-class CohortSummary:
-    """What a site remembers of a study's patients, to compare later studies with it.
-
-    Attributes:
-        patients: Their exact number.
-        rows: Equal texts mean the same rows of the same table. It is empty for other data.
-        counts: For each column of table 1, the exact counts of the cells that have patients.
-    """
-
-    patients: U64 = 0
-    rows: str = ""
-    counts: dict[str, dict[str, U64]] = field(default_factory=dict)
-
-
-def describe_cohort(check: Check) -> CohortSummary:
-    """Return the cohort that a check has found."""
-    columns = (check.figures.outcome, *check.figures.columns) if check.figures and check.rows else ()
-    counts = {
-        column.name: {f"{cell.role} {cell.name}".rstrip(): cell.count for cell in column.cells if cell.count}
-        for column in filter(None, columns)
-    }
-    return CohortSummary(check.patients, check.rows and check.data + check.rows, counts)
 
 
 def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
@@ -80,12 +55,15 @@ def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, Coho
         return check
     if check.figures is not None and not is_current(check.figures, dataset):
         return build_failure("The check has used a lower min_patients than the policy's.")
-    return check.model_copy(update={"findings": (*check.findings, *_judge_size(check, dataset, earlier, trains))})
+    judged = _add_findings(check, *_judge_size(check, dataset, trains))
+    return judged if judged.error or dataset.min_patients == 1 else _compare(judged, earlier, dataset.min_patients)
 
 
-def _judge_size(
-    check: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], trains: bool
-) -> Iterator[Finding]:
+def _add_findings(check: Check, *findings: Finding) -> Check:
+    return check.model_copy(update={"findings": (*check.findings, *findings)})
+
+
+def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[Finding]:
     fewest = dataset.min_patients
     used = check.trained if trains else check.patients
     if used < fewest:
@@ -96,30 +74,26 @@ def _judge_size(
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
+    if trains and fewest > 1 and may_validate(dataset, check) and check.figures and has_only_categories(check.figures):
+        sentence = (
+            "All inputs are categories, so other members can work out the inputs and outcomes of the site's validation "
+            "patients from the losses that its validator publishes in each round."
+        )
+        yield Finding(topic="columns", level="warning", sentence=sentence)
+
+
+def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: int) -> Check:
     cohort = describe_cohort(check)
-    for name, other in earlier.items() if fewest > 1 else ():
-        if difference := _compare_cohorts(cohort, other, fewest):
-            sentence = (
-                f"Compared with {name}, the study {difference}, so both reports together can reveal single patients."
-            )
-            yield Finding(topic="size", level="warning", sentence=sentence)
-            break
-
-
-def _compare_cohorts(new: CohortSummary, old: CohortSummary, fewest: int) -> str | None:
-    """Return how the difference between two reports can describe too few patients, or None."""
-    difference = abs(new.patients - old.patients)
-    if 0 < difference < fewest:
-        return f"differs by {show_count(difference, 'patient')}"
-    if not difference and new.rows and old.rows and new.rows != old.rows:
-        return "has as many patients, but not exactly the same rows"
-    for name, cells in new.counts.items():
-        before = old.counts.get(name, cells)
-        if cells.keys() != before.keys() and "other" in {*cells, *before}:
-            return f"lists other values of {name!r}"
-        if any(0 < abs(cells.get(key, 0) - before.get(key, 0)) < fewest for key in {*cells, *before}):
-            return f"has a count of {name!r} that differs by fewer than {fewest} patients"
-    return None
+    figures = check.figures
+    outcome = figures.outcome.name if figures and figures.outcome else ""
+    if sentence := describe_difference(cohort, outcome, earlier, min_patients):
+        return _add_findings(check, Finding(topic="size", level="warning", sentence=sentence[:MAX_SENTENCE]))
+    parts = list_disclosing_parts(cohort, outcome, earlier.values(), min_patients)
+    if figures is None or not parts:
+        return check
+    sentence = f"The report hides what differs by few patients from earlier reports: {', '.join(parts)}."
+    check = check.model_copy(update={"figures": figures.model_copy(update={"withheld_parts": parts})})
+    return _add_findings(check, Finding(topic="size", level="note", sentence=sentence[:MAX_SENTENCE]))
 
 
 def describe_misfit(finding: Finding) -> str:
@@ -145,8 +119,12 @@ def build_report(
     exposure: Exposure,
     *,
     is_exact: bool,
+    withheld: tuple[str, ...] = (),
 ) -> Report:
-    """Return what the site signs. ``is_exact``: its account has charged the study as a use without noise."""
+    """Return what the site signs.
+
+    ``is_exact``: its account has charged the study as a use without noise. ``withheld`` is that of its cohort.
+    """
     gap: Gap = ""
     figures = ""
     if dataset is not None and (dataset.epsilon is not None or not is_exact):
@@ -156,7 +134,8 @@ def build_report(
     elif dataset is None or not is_current(measured.figures, dataset):
         gap = "failure"
     else:
-        figures = format_figures(release_figures(measured.figures, dataset, study.proposal).model_dump(mode="json"))
+        exact = measured.figures.model_copy(update={"withheld_parts": withheld})
+        figures = format_figures(release_figures(exact, dataset, study.proposal).model_dump(mode="json"))
     return Report(
         study=study.id,
         model=model,

@@ -36,6 +36,8 @@ MODELS = "models"
 CHECK = "check.json"
 MAX_FIGURES_BYTES = MAX_RECORD_BYTES * 9 // 10
 """The rest of a record is for the other fields of a report, and for hidden cells, which may take more room."""
+_MAX_CHECK_BYTES = MAX_FIGURES_BYTES + 8_000_000
+"""A check also has sketches. Those of the largest table 1 take this much if they cannot be compressed."""
 
 
 class JobPlan(BaseModel):
@@ -81,7 +83,7 @@ class JobFolder:
     def read_check(self) -> Check | None:
         """Return what the job has found, or None if it has not finished."""
         try:
-            data = read_regular(self.work / CHECK, MAX_FIGURES_BYTES)
+            data = read_regular(self.work / CHECK, _MAX_CHECK_BYTES)
             return None if data is None else Check.model_validate_json(data)
         except (DataError, OSError, ValidationError):  # the study's code may have put anything there
             return build_failure("The file with the check's findings is damaged or too large.")

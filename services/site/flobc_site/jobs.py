@@ -14,8 +14,9 @@ from flobc.ports.sites import Assignment, Runner
 from flobc.studies.rules.board import Board
 from flobc.studies.rules.checks import Check, build_failure
 from flobc.studies.rules.consent import Site, SiteState, find_exposure, list_to_check
+from flobc.studies.rules.differencing import CohortSummary
 from flobc.studies.rules.disclosure import Exposure, judge_check
-from flobc.studies.rules.policy import SitePolicy
+from flobc.studies.rules.policy import DatasetPolicy, SitePolicy
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.job_folder import JobFolder, JobPlan
 from flobc.study_proof.proposals import ProposedStudy
@@ -40,6 +41,13 @@ class _Job:
     attempts: int = 0
     since_s: int = 0
     found: Check | None = None
+    _judged: tuple[object, Check] | None = None
+
+    def judge(self, found: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary]) -> Check:
+        """Return the result of ``judge_check``. The site asks for it several times a second."""
+        if self._judged is None or self._judged[0] != (found, dataset, earlier):
+            self._judged = (found, dataset, earlier), judge_check(found, dataset, earlier, trains=self.plan.trains)
+        return self._judged[1]
 
 
 def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, exposure: Exposure) -> JobPlan:
@@ -81,7 +89,7 @@ class StudyJobs:
                     for item in others
                     if item.is_exact and item.cohort.patients and (item.report or not item.end)
                 }
-                checks[digest] = judge_check(job.found, policy.datasets[name], earlier, trains=job.plan.trains)
+                checks[digest] = job.judge(job.found, policy.datasets[name], earlier)
         return checks
 
     def is_checking(self, study: bytes) -> bool:

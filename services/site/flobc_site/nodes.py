@@ -213,7 +213,9 @@ class StudyNodes:
             is_keeping = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
             if is_keeping and not run.folder.take_updates(self._directory.root / get_updates_path(proposed.proposal)):
                 run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()
-            report = build_report(proposed, dataset, model, measured, item.exposure, is_exact=item.is_exact)
+            report = build_report(
+                proposed, dataset, model, measured, item.exposure, is_exact=item.is_exact, withheld=item.cohort.withheld
+            )
             return finish(state, report, self._count_published(run), now_s)
         if not is_started and run.starts >= MAX_STARTS:
             logger.error("the nodes of the study %s keep failing. %s", name, run.failure or "")

@@ -253,7 +253,13 @@ class SiteService:
                 dataset = site.policy.datasets[item.dataset]
                 measured = SiteMeasurement(figures=check.figures)
                 report = build_report(
-                    study, dataset, study.proposal.start_digest, measured, item.exposure, is_exact=True
+                    study,
+                    dataset,
+                    study.proposal.start_digest,
+                    measured,
+                    item.exposure,
+                    is_exact=True,
+                    withheld=item.cohort.withheld,
                 )
                 self._store(finish(self._state, report, 0, now_s))
 

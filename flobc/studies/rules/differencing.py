@@ -1,0 +1,164 @@
+"""Keep a site's reports from being subtracted from each other (STUDY-17).
+
+If the included patients or their outcomes differ by few from what earlier reports have counted, a steward must decide.
+If only another part of the report does, such as one column of table 1 in a subgroup, the site withholds that part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+import numpy as np
+
+from flobc.protocol.encoding import U64
+from flobc.studies.results.disclosure import suppress_cells
+from flobc.studies.results.figures import EXCLUSIONS, Characteristic
+from flobc.studies.results.patient_sets import (
+    SketchedFigures,
+    Sketches,
+    decode_sketches,
+    discloses_few,
+    encode_sketches,
+)
+from flobc.studies.rules.checks import Check
+from flobc.text.formatting import show_count
+
+_INCLUDED = "(included)"
+
+
+@dataclass(frozen=True)
+class CohortSummary:
+    """What a site remembers of a study's patients, to compare later studies with it.
+
+    Attributes:
+        patients: Their exact number.
+        rows: Equal texts mean the same rows of the same table. It is empty for other data.
+        counts: For each column of table 1, the exact counts of the cells that have patients.
+        population: Equal texts mean tables with the same patients, included or not. Without sketches, it is empty.
+        criteria: The columns that decide who is eligible.
+        sketches: For each part of the report, the sketches of the counts that it shows.
+        withheld: The parts that it must not show.
+    """
+
+    patients: U64 = 0
+    rows: str = ""
+    counts: dict[str, dict[str, U64]] = field(default_factory=dict)
+    population: str = ""
+    criteria: tuple[str, ...] = ()
+    sketches: dict[str, str] = field(default_factory=dict)
+    withheld: tuple[str, ...] = ()
+
+
+def describe_cohort(check: Check) -> CohortSummary:
+    """Return the cohort that a check has found."""
+    figures = check.figures
+    rows = check.rows and check.data + check.rows
+    if not isinstance(figures, SketchedFigures):
+        return CohortSummary(check.patients, rows)
+    columns = [each for each in (figures.outcome, *figures.columns) if each and each.name not in figures.withheld_parts]
+    counts = {
+        column.name: {f"{cell.role} {cell.name}".rstrip(): cell.count for cell in column.cells if cell.count}
+        for column in columns
+    }
+    flow = decode_sketches(figures.flow_sketches)
+    shown = {column.name: _select_shown(figures, column) for column in columns} | {_INCLUDED: flow[:1]}
+    if EXCLUSIONS not in figures.withheld_parts:
+        shown[EXCLUSIONS] = flow[1:][flow[1:].sum(1) >= figures.min_patients]
+    return CohortSummary(
+        patients=check.patients,
+        rows=rows,
+        counts=counts,
+        population=sha256(flow.sum(0).tobytes()).hexdigest(),
+        criteria=figures.criteria,
+        sketches={name: encode_sketches(each) for name, each in shown.items()},
+        withheld=figures.withheld_parts,
+    )
+
+
+def _select_shown(figures: SketchedFigures, column: Characteristic) -> Sketches:
+    sketches = decode_sketches(figures.cell_sketches.get(column.name, ""))
+    cells = suppress_cells(column.cells, figures.min_patients)[: len(sketches)]
+    return sketches[[place for place, cell in enumerate(cells) if cell.count]]
+
+
+def describe_difference(
+    new: CohortSummary, outcome: str, earlier: Mapping[str, CohortSummary], min_patients: int
+) -> str | None:
+    """Return a sentence for the steward if a study's patients or their ``outcome`` single out few patients."""
+    for name, old in earlier.items():
+        if not _has_same_population(new, old) and (doubt := _compare_counts(new, old, outcome, min_patients)):
+            return f"Compared with {name}, the study {doubt}, so both reports together can reveal single patients."
+    essential = {_INCLUDED, outcome}
+    if not earlier or not _discloses(new, essential, earlier.values(), min_patients):
+        return None
+    needed = dict(earlier)
+    for name in earlier:
+        others = [old for other, old in needed.items() if other != name]
+        if others and _discloses(new, essential, others, min_patients):
+            del needed[name]
+    return (
+        f"The study's patients or outcomes differ by fewer than {min_patients} from those counted in "
+        f"{', '.join(needed)}, so the reports together can reveal single patients."
+    )
+
+
+def list_disclosing_parts(
+    new: CohortSummary, outcome: str, earlier: Collection[CohortSummary], min_patients: int
+) -> tuple[str, ...]:
+    """Return the parts that a report must withhold, given that :func:`describe_difference` has found nothing."""
+    shown = {_INCLUDED, outcome}
+    shared = _list_shared(new, earlier)
+    changed = [old for old in earlier if not _has_same_population(new, old) and old.criteria == new.criteria]
+    withheld = []
+    for part in sorted(new.sketches.keys() - shown, key=lambda name: (name not in shared, name)) if earlier else ():
+        is_close = any(_has_close_count(new, old, part, min_patients) for old in changed)
+        if is_close or _discloses(new, shown & shared | {part}, earlier, min_patients):
+            withheld.append(part)
+        else:
+            shown.add(part)
+    return tuple(withheld)
+
+
+def _list_shared(new: CohortSummary, earlier: Iterable[CohortSummary]) -> set[str]:
+    """Return the parts that a reader can relate to any other. That two other columns nearly agree, it cannot know."""
+    return {_INCLUDED, EXCLUSIONS, *new.criteria, *(name for old in earlier for name in old.criteria)}
+
+
+def _discloses(new: CohortSummary, parts: set[str], earlier: Collection[CohortSummary], min_patients: int) -> bool:
+    related = parts | _list_shared(new, earlier)
+    return discloses_few(_gather(earlier, related), _gather([new], parts), min_patients)
+
+
+def _gather(cohorts: Iterable[CohortSummary], parts: Collection[str]) -> Sketches:
+    texts = {cohort.sketches.get(part, "") for cohort in cohorts for part in parts}
+    return np.concatenate([decode_sketches(text) for text in sorted(texts)])
+
+
+def _has_same_population(new: CohortSummary, old: CohortSummary) -> bool:
+    """Otherwise, a patient may have other rows than before, and then only the counts show what is close."""
+    return bool(new.population) and new.population == old.population
+
+
+def _compare_counts(new: CohortSummary, old: CohortSummary, outcome: str, min_patients: int) -> str | None:
+    difference = abs(new.patients - old.patients)
+    if 0 < difference < min_patients:
+        return f"differs by {show_count(difference, 'patient')}"
+    if not difference and new.rows and old.rows and new.rows != old.rows:
+        return "has as many patients, but not exactly the same rows"
+    if new.criteria == old.criteria and _has_close_count(new, old, outcome, min_patients):
+        return f"has a count of {outcome!r} that differs by fewer than {min_patients} patients"
+    for selecting, counting in ((new, old), (old, new)):
+        for name in sorted({*selecting.criteria} - {*counting.criteria}):
+            if any(count < min_patients for count in counting.counts.get(name, {}).values()):
+                return f"has criteria that differ in {name!r}, of which a count is hidden"
+    return None
+
+
+def _has_close_count(new: CohortSummary, old: CohortSummary, column: str, min_patients: int) -> bool:
+    if column not in new.counts or column not in old.counts:
+        return False
+    now = new.counts[column]
+    before = old.counts[column]
+    return any(0 < abs(now.get(cell, 0) - before.get(cell, 0)) < min_patients for cell in {*now, *before})
