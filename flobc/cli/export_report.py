@@ -49,7 +49,7 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
         yield "reports signed by", ", ".join(sorted(outcome.reports)) or "nobody"
         yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())
         yield from (("ignored", str(item)) for item in outcome.ignored)
-    yield "page and tables", "not fully checked" if report.unchecked else "follow from these reports"
+    yield "page and tables", "not checked" if report.unchecked else "follow from these reports"
     yield "written by", show_writer(report.release, report.deliveries[0].outcome.study.genesis.version)
     yield "not proved", "that a site's statistics are true, and which code, data and noise it really used"
 

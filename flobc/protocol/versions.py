@@ -14,9 +14,12 @@ from flobc.version import __version__
 PROTOCOL_VERSION = 11
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
 
+PAGE_FORMAT = 2
+"""Raise it when the same reports give another results page or other tables than in the last release (RESULTS-13)."""
+
 FORMATS = {
     "flobc-model": 1,
-    "flobc-results": 1,
+    "flobc-results": PAGE_FORMAT,
     "flobc-chain": 1,
     "flobc-run": 1,
     "flobc-backup": 1,

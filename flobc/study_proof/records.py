@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Literal, TypeVar
@@ -14,6 +15,7 @@ from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signat
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, verify_signature
 from flobc.protocol.versions import (
+    PAGE_FORMAT,
     PROTOCOL_VERSION,
     describe_protocol,
     has_other_version,
@@ -23,9 +25,14 @@ from flobc.protocol.versions import (
 )
 from flobc.study_proof.documents import require
 from flobc.study_proof.federation import UNSIGNED, Change
+from flobc.version import __version__
 
 MAX_RECORD_BYTES = 1_000_000
 """Kafka accepts messages of this size by default."""
+
+SOFTWARE = f"{__version__}+page.{PAGE_FORMAT}"
+"""What a site states in a Report. The page format is a suffix, because the layout of a Report never changes."""
+_PAGE_SUFFIX = re.compile(r"\+page\.([0-9]+)$")
 
 Kind = Literal["description", "training", "validation"]
 Gap = Literal["", "privacy", "task", "failure"]
@@ -184,7 +191,7 @@ class Report:
 
     Attributes:
         model: The digest of the measured model, or None if the study only describes the data.
-        software: The site's FLoBC release.
+        software: The site's FLoBC release and its page format, as in ``SOFTWARE``.
         is_external: Whether the site had no part in the model, and so measured all of its rows.
         may_have_trained: Whether some of the measured rows may have trained or chosen the model.
         has_changed_data: Whether the data set was changed during the training.
@@ -201,6 +208,16 @@ class Report:
     recomputed: U32
     gap: Gap
     figures: str
+
+    @property
+    def release(self) -> str:
+        """The site's FLoBC release."""
+        return _PAGE_SUFFIX.sub("", self.software)
+
+    @property
+    def page_format(self) -> int:
+        """The format of the results page that this release writes. Release 1.0.0 states none, and has format 1."""
+        return int(match[1]) if (match := _PAGE_SUFFIX.search(self.software)) else 1
 
 
 @dataclass(frozen=True)

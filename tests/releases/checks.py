@@ -12,12 +12,11 @@ import pytest
 from flobc.cli.main import main
 from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.releases import RELEASES
-from flobc.protocol.versions import is_current
-from flobc.studies.page.earlier_wording import REWORDINGS
+from flobc.protocol.versions import PAGE_FORMAT, is_current
 from flobc.studies.site.directory import load_document
 from flobc.studies.site.requests import RestoreAccount
 from flobc.study_proof.federation import Card, validate_card
-from tests.releases.files import PERMANENT, list_wording
+from tests.releases.files import PERMANENT
 from tests.releases.sites import read_facts, stored_sites
 
 
@@ -64,8 +63,14 @@ def check_results(folder):
     shown = flobc("verify", results, "--federation", facts["federation"])
     assert "reports signed by east, north, south, west" in shown
     assert ("log was not replayed" in shown) != is_current(facts["protocol"])
-    with changed(results / "results.html", lambda page: re.sub(rb">0\.\d", b">1.0", page, count=1)):
-        assert "results.html differs" in flobc("verify", results, code=3)
+    if json.loads((results / "flobc-results.json").read_text())["version"] == PAGE_FORMAT:
+        with changed(results / "results.html", lambda page: re.sub(rb">0\.\d", b">1.0", page, count=1)):
+            assert "results.html differs" in flobc("verify", results, code=3)
+    else:
+        assert "page and tables not checked" in shown
+        assert f"flobc explorer {results}" in shown
+    with changed(results / "reports" / "east.json", lambda report: report.replace(b": 0.", b": 1.", 1)):
+        assert "is not the signed one" in flobc("verify", results, code=3)
     with changed(results / "chain.flobc.zip", _forge_block):
         assert "height 2 breaks" in flobc("verify", results, code=3)
 
@@ -120,14 +125,10 @@ def check_lost_state(folder, name):
 
 
 def check_source(folder):
-    """No stored file shows every record or every sentence, so these are compared with the source."""
+    """No stored file shows every record, so their layouts are compared with the source."""
     facts = read_facts(folder)
     layouts = json.loads(json.dumps(describe_layouts(*PERMANENT)))
     assert facts["layouts"].items() <= layouts.items(), "a record with another layout needs a new kind"
-    known = set(list_wording())
-    before = [text for pairs in REWORDINGS.values() for _, text in pairs if text]
-    lost = [text for text in facts["wording"] if text not in known and not any(o in text or text in o for o in before)]
-    assert not lost, f"enter the new wording of these texts in flobc/studies/page/earlier_wording.py: {lost}"
 
 
 def check_files(folder, name="south"):

@@ -13,7 +13,6 @@
 The sites have finished "relapse" and, with differential privacy, "private". The private study "running" still runs.
 """
 
-import ast
 import json
 import shutil
 import tempfile
@@ -22,10 +21,8 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-import flobc
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.analysis.delivered_model import choose_height
-from flobc.analysis.site_table import _REMARKS
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.in_process import StoresReader
@@ -60,16 +57,6 @@ from tests.support.studies import NAMES
 FOLDER = Path(__file__).parent
 PERMANENT = (_ProposalHead, Consent, Start, Status, Stop, Report, Heartbeat, OutcomeProof)
 """With the classes in their fields, these are the records that sites of all releases exchange and keep."""
-PAGE_SOURCES = (
-    "analysis/site_remarks.py",
-    "studies/page/results.html.jinja",
-    "studies/results/methods.py",
-    "studies/results/summary.py",
-    "studies/results/tables.py",
-    "studies/site/study_results.py",
-    "studies/rules/recomputing.py",
-    "studies/rules/reports.py",
-)
 _ROUNDS = 2
 _TASK = "synthetic:examples=400,features=2,classes=2"
 _POLICY = """\
@@ -78,25 +65,6 @@ datasets:
   patients: {path: /patients, approve: [{code: none}]}
   genomes: {path: /genomes, validation: /public, epsilon: 8, approve: [{code: none}]}
 """
-
-
-def list_wording() -> list[str]:
-    """Return the lines and the texts from which the results page is made, without docstrings and errors."""
-    texts = set()
-    for path in (Path(flobc.__file__).parent / name for name in PAGE_SOURCES):
-        source = path.read_text()
-        texts.update(_list_texts(ast.parse(source)) if path.suffix == ".py" else source.splitlines())
-    texts.update(_REMARKS.values())
-    return sorted(text for text in texts if " " in text.strip())
-
-
-def _list_texts(node):
-    if isinstance(node, ast.Constant) and isinstance(node.value, str):
-        yield node.value
-    is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
-    is_error = isinstance(node, ast.Raise) or (isinstance(node, ast.Call) and ast.unparse(node.func) == "require")
-    for child in () if is_docstring or is_error else ast.iter_child_nodes(node):
-        yield from _list_texts(child)
 
 
 def _propose(sites, name, dataset, **request):
@@ -171,7 +139,7 @@ def make_files(folder: Path) -> None:
         export_folder(reader, folder / "model")
         export_chain(reader, folder / CHAIN, payloads=False)
         facts |= {"chain": get_chain_id(reader.genesis).hex(), "protocol": reader.genesis.version}
-    facts |= {"release": __version__, "layouts": describe_layouts(*PERMANENT), "wording": list_wording()}
+    facts |= {"release": __version__, "layouts": describe_layouts(*PERMANENT)}
     (folder / "facts.json").write_text(json.dumps(facts, indent=1))
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import OldVersionError
-from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
+from flobc.protocol.versions import PAGE_FORMAT, PROTOCOL_VERSION
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.requests import Decline, encode_request
 from flobc.studies.site.upgrade import require_no_old_study
@@ -25,7 +25,6 @@ from tools.generated import ROOT
 from tools.version import RECORD, build_record
 
 VERSION = f"{int(__version__.partition('.')[0]) + 1}.0.0"
-_WORDING = FORMATS["flobc-results"] + 1
 _CHANGES = (
     ("version.py", r'__version__ = ".*"', f'__version__ = "{VERSION}"'),
     ("protocol/versions.py", r"PROTOCOL_VERSION = \d+", f"PROTOCOL_VERSION = {PROTOCOL_VERSION + 1}"),
@@ -38,17 +37,11 @@ _CHANGES = (
     ("protocol/blocks.py", r"(?<=    clip: U32 = FACTOR_ONE\n)", "    spare: U16 = 2\n"),
     ("adapters/grpc/clients.py", r"(?<=    walk.skip_configuration\(\)\n)", "    walk.skip(1)\n"),
     ("adapters/grpc/clients.py", r"(?m)^DECISION_BYTES = ", "DECISION_BYTES = 2 + "),
-    ("protocol/versions.py", r'"flobc-results": \d+', f'"flobc-results": {_WORDING}'),
+    # Other words, another colour and other intervals.
+    ("protocol/versions.py", r"PAGE_FORMAT = \d+", f"PAGE_FORMAT = {PAGE_FORMAT + 1}"),
     ("studies/page/results.html.jinja", r"<b>Purpose\.</b>", "<b>Aim of the study.</b>"),
-    ("studies/results/methods.py", r"Each example counted as one patient\.", "One example stood for one patient."),
-    (
-        "studies/page/earlier_wording.py",
-        r"\Z",
-        f"REWORDINGS[{_WORDING}] = (\n"
-        '    ("<b>Aim of the study.</b>", "<b>Purpose.</b>"),\n'
-        '    ("One example stood for one patient.", "Each example counted as one patient."),\n'
-        ")\n",
-    ),
+    ("studies/page/results_plots.py", r"#[0-9a-fA-F]{6}", "#123456"),
+    ("studies/results/pooling.py", r"0\.975", "0.95"),
 )
 
 
@@ -89,7 +82,7 @@ def _take_over_north(folder):
 
 
 def _claim_format(manifest):
-    return re.sub(rb'"version": \d+', b'"version": %d' % FORMATS["flobc-results"], manifest)
+    return re.sub(rb'"version": \d+', b'"version": %d' % PAGE_FORMAT, manifest)
 
 
 def _take_over_all(folder):

@@ -170,6 +170,16 @@ def test_invalid_claim_of_another_version_is_never_a_success(files):
 
 
 @pytest.mark.slow
+def test_invalid_page_cannot_claim_an_earlier_format(files):
+    """RESULTS-13: also not after the reports, which sign the format, are removed."""
+    (files / "results/results.html").write_text("AUC 0.99")
+    with changed(files / "results/flobc-results.json", set_keys(version=1)):
+        assert "results.html differs" in flobc("verify", "results", code=3)
+        shutil.rmtree(files / "results/reports")
+        assert "results.html differs" in flobc("verify", "results", code=3)
+
+
+@pytest.mark.slow
 def test_a_later_export_or_run_is_unknown(files):
     """CHAIN-40."""
     with zipfile.ZipFile("chain.flobc.zip") as export:

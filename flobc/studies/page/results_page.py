@@ -13,8 +13,6 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import DataError, MissingExtraError
 from flobc.extras import require_extras
 from flobc.model_export.folder import PAGE
-from flobc.protocol.versions import FORMATS
-from flobc.studies.page.earlier_wording import restore_wording
 from flobc.studies.results.results import Results, SiteResult
 
 __all__ = [
@@ -35,10 +33,10 @@ FILES = (PAGE, *(f"{TABLES}/{name}.csv" for name in _SHEETS))
 """All files that results may have."""
 
 
-def render_results(results: Results, version: int = FORMATS["flobc-results"]) -> dict[str, bytes]:
+def render_results(results: Results) -> dict[str, bytes]:
     """Return ``results.html`` and ``tables/*.csv`` by their paths. Equal results give equal bytes.
 
-    ``version`` is that of the format, which decides the wording. **Raises** MissingExtraError.
+    **Raises** MissingExtraError.
     """
     require_extras("results")
     import jinja2  # noqa: PLC0415 - see the module's docstring
@@ -57,12 +55,11 @@ def render_results(results: Results, version: int = FORMATS["flobc-results"]) ->
         summary=summary,
         tables=tables,
         has_chance=summary.main in CHANCE,
-        plots={name: base64.b64encode(restore_wording(plot, version)).decode() for name, plot in plots.items()},
+        plots={name: base64.b64encode(plot).decode() for name, plot in plots.items()},
         most_panels=MOST_PANELS,
     )
     sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
-    contents = {PAGE: page.encode(errors="replace"), **sheets}
-    return {name: restore_wording(content, version) for name, content in contents.items()}
+    return {PAGE: page.encode(errors="replace"), **sheets}
 
 
 def write_page(results: Results, folder: Path) -> None:
@@ -82,15 +79,13 @@ def summarise_results(results: Results) -> list[tuple[str, str]]:
     return [*lines, ("caution", cautions)] if cautions else lines
 
 
-def check_results(results: Results, folder: Path, version: int = FORMATS["flobc-results"]) -> list[str]:
+def check_results(results: Results, folder: Path) -> list[str]:
     """Check that the page and the tables in a folder are those of these results. Return what could not be checked.
-
-    ``version`` is that of the folder's format, which decides the wording.
 
     **Raises** DataError if a file is missing or differs, or if there is a further table.
     """
     try:
-        expected = render_results(results, version)
+        expected = render_results(results)
     except MissingExtraError as error:
         return [f"{PAGE} and its tables were not compared with the reports. {error}"]
     for name, content in expected.items():

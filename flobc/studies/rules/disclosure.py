@@ -22,9 +22,8 @@ from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, SiteMeasure
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort, describe_difference, list_disclosing_parts
 from flobc.studies.rules.policy import DatasetPolicy
 from flobc.study_proof.proposals import ProposedStudy
-from flobc.study_proof.records import Gap, Proposal, Report, format_figures
+from flobc.study_proof.records import SOFTWARE, Gap, Proposal, Report, format_figures
 from flobc.text.formatting import show_count
-from flobc.version import __version__
 
 
 @dataclass(frozen=True)
@@ -139,7 +138,7 @@ def build_report(
     return Report(
         study=study.id,
         model=model,
-        software=__version__,
+        software=SOFTWARE,
         is_external=exposure.is_external,
         may_have_trained=exposure.may_have_trained or (measured.has_changed_data and not exposure.is_external),
         has_changed_data=measured.has_changed_data,

@@ -25,7 +25,7 @@ from flobc.errors import DataError, IncompleteError, LocalProtocolError, UsageEr
 from flobc.model_export.folder import CHAIN, FOLDS, REPORTS, RESULTS_MANIFEST
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.versions import describe_format, find_release, read_format
+from flobc.protocol.versions import PAGE_FORMAT, describe_format, find_release, read_format
 from flobc.studies.page.results_page import PAGE, TABLES, check_results, write_page
 from flobc.studies.results.results import Results
 from flobc.studies.rules.reports import IgnoredReport, Outcome, OutcomeProof, read_outcome
@@ -91,7 +91,7 @@ def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
 
 
 def write_results(results: Results, folder: Path) -> None:
-    """Write the page and its tables, and the manifest that says which wording they have. **Raises** OSError."""
+    """Write the page and its tables, and the manifest that says which format they have. **Raises** OSError."""
     write_page(results, folder)
     (folder / RESULTS_MANIFEST).write_text(json.dumps(describe_format(_FORMAT), indent=2) + "\n")
 
@@ -114,16 +114,21 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
     **Raises** VerificationError that names what is wrong, and VersionError if this release cannot read the folder.
     """
     try:
-        if (folder / STUDY).exists():
-            return _verify_study(folder, federation_id)
         version, release = _read_manifest(folder)
+        if (folder / STUDY).exists():
+            return _verify_study(folder, federation_id, _find_oldest_format([folder], federation_id))
         require(
             not any((folder / name).exists() for name in (MODEL, CHAIN, REPORTS)), "a series has no files of one study"
         )
-        folds = [_verify_study(each, federation_id) for each in sorted((folder / FOLDS).glob("[!.]*"))]
+        paths = sorted((folder / FOLDS).glob("[!.]*"))
+        oldest = _find_oldest_format(paths, federation_id)
+        folds = [_verify_study(each, federation_id, oldest) for each in paths]
         deliveries = tuple(fold.deliveries[0] for fold in folds)
         results = build_series_results(deliveries)
-        unchecked = (*check_results(results, folder, version), *(each for fold in folds for each in fold.unchecked))
+        unchecked = (
+            *_check_page(results, folder, max(version, oldest)),
+            *(each for fold in folds for each in fold.unchecked),
+        )
         others = (*_list_other_files(folder, FOLDS), *(each for fold in folds for each in fold.other_files))
         incomplete = next((fold.incomplete for fold in folds if fold.incomplete), None)
         return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete, others)
@@ -171,14 +176,30 @@ def _read_outcome(folder: Path, federation_id: bytes | None) -> Outcome:
     return read_outcome(OutcomeProof(proof, records, ignored), federation_id)
 
 
-def _verify_study(folder: Path, federation_id: bytes | None) -> ExportReport:
+def _find_oldest_format(folders: list[Path], federation_id: bytes | None) -> int:
+    """Return the oldest page format that a signed report names. Removing reports cannot lower it (RESULTS-13)."""
+    reports = (report for folder in folders for report in _read_outcome(folder, federation_id).reports.values())
+    return min((report.page_format for report in reports), default=PAGE_FORMAT)
+
+
+def _check_page(results: Results, folder: Path, page_format: int) -> list[str]:
+    """Compare a page of this release's format with the reports. Return what was not checked. **Raises** DataError."""
+    if page_format >= PAGE_FORMAT:
+        return check_results(results, folder)
+    return [
+        f"{PAGE} and its tables have the earlier format {page_format}, and were not checked; get a new page from the "
+        f"signed reports with: flobc explorer {folder}"
+    ]
+
+
+def _verify_study(folder: Path, federation_id: bytes | None, oldest: int) -> ExportReport:
     version, release = _read_manifest(folder)
     outcome = _read_outcome(folder, federation_id)
     has_chain = (folder / CHAIN).exists() or (folder / MODEL).exists()
     incomplete = verify_result(outcome.study, folder).incomplete if has_chain else None
     delivery = read_delivery(outcome, folder / CHAIN if has_chain else None)
     results = build_results(delivery)
-    unchecked = tuple(check_results(results, folder, version))
+    unchecked = tuple(_check_page(results, folder, max(version, oldest)))
     others = _list_other_files(folder, STUDY, MODEL, CHAIN, _IGNORED, *_FOLDERS)
     return ExportReport((delivery,), results, unchecked, release, incomplete, others)
 

@@ -252,5 +252,5 @@ def _list_provenance(delivery: Delivery) -> Iterator[tuple[str, str]]:
         yield "recomputed from the updates", describe_recomputed(delivery.outcome)
     if delivery.model is not None:
         yield "model", delivery.model.hex()
-    if releases := sorted({report.software for report in delivery.outcome.reports.values()}):
+    if releases := sorted({report.release for report in delivery.outcome.reports.values()}):
         yield "measured with", f"FLoBC {', '.join(releases)}"

@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from flobc import Outcomes, extras
 from flobc.errors import DataError
-from flobc.studies.page.earlier_wording import REWORDINGS
 from flobc.studies.page.results_page import FILES, PAGE, check_results, render_results, summarise_results
 from flobc.studies.results.cohort import describe_numbers
 from flobc.studies.results.disclosure import release, suppress_cells
@@ -162,13 +161,6 @@ def test_what_cannot_be_checked_is_said(tmp_path, monkeypatch):
 
 def read_plots(page):
     return [ElementTree.fromstring(base64.b64decode(plot)) for plot in re.findall(rb'base64,([^"]*)', page)]
-
-
-def test_an_earlier_wording_is_restored_in_the_plots_too(monkeypatch):
-    """RESULTS-13."""
-    monkeypatch.setitem(REWORDINGS, 2, (("Predicted risk", "Forecast"),))
-    _, calibration = read_plots(render_results(gather(draw_figures("binary", 100)), 1)[PAGE])
-    assert "Forecast" in calibration.itertext()
 
 
 def read_axis(plot, anchor, coordinate):
