@@ -9,6 +9,7 @@ from scipy import special
 from flobc.studies.results.estimators import compute_auc
 from flobc.studies.results.performance import resample, summarise_resamples
 from flobc.studies.results.pooling import LOGIT, compute_interval, fit_random_effects
+from flobc.studies.results.rounding import round_performance
 from flobc.studies.results.summary import build_pooled_line
 from flobc.text.formatting import build_table
 from tests.support.simulated_patients import KINDS, SITES, draw_performance
@@ -37,7 +38,7 @@ def measure_coverage(kind, truths, studies, generator, rows=1):
     hits = defaultdict(list)
     choices = [(site,) for site in range(len(SITES))] + [tuple(range(count)) for count in range(2, len(SITES) + 1)]
     for _ in range(studies):
-        measured = [draw_performance(kind, *site, generator, rows) for site in SITES]
+        measured = [round_performance(draw_performance(kind, *site, generator, rows)) for site in SITES]
         for chosen in choices:
             for name, interval in list_intervals([measured[site] for site in chosen]).items():
                 truth = sum(truths[site][name].value * SITES[site][0] for site in chosen)

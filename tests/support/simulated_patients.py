@@ -94,7 +94,7 @@ def release_risks(logits, is_event, inputs=None):
 
 
 def simulate_validation(sizes, logit, ratio, generator):
-    """Return the summary of sites of these sizes. The model's logits lie around ``logit``; its true O/E is ``ratio``."""
+    """Return the summary of sites of these sizes. The logits lie around ``logit``, and the true O/E is ``ratio``."""
     sites = []
     for number, size in enumerate(sizes):
         logits = generator.normal(logit, 1.2, size)

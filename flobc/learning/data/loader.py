@@ -449,7 +449,7 @@ def _load_table(
     if groups is not None and all_groups is not None and len(emptied := np.setdiff1d(all_groups, groups)):
         warnings.append(f"No row of {', '.join(emptied[:10])} is eligible and has a {name}, so no trainer gets any.")
     places = TableRows(
-        whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, options.where
+        whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, data_options.where
     )
     return LoadedData(splits, schema.to_json(), notes, tuple(warnings), table.select(rows[0].tolist()), places)
 

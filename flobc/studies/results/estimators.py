@@ -143,8 +143,10 @@ def compute_logistic_slope(logits: Array, is_event: Array) -> Statistic:
     **Source**: Cox 1958, with the penalty of Firth 1993. Without it, the slopes of small sites are too steep, and
     their mean calls a correct model miscalibrated.
     """
-    if not np.ptp(logits) or is_event.all() or not is_event.any():
-        return _undefined(logits)
+    cases = logits[is_event]
+    controls = logits[~is_event]
+    if not (len(cases) and len(controls) and cases.min() < controls.max() and controls.min() < cases.max()):
+        return _undefined(logits)  # without overlap, only the penalty would bound the slope
     design = np.stack([np.ones(len(logits)), (logits - logits.mean()) / logits.std()])  # (2, N)
 
     def compute_score(coefficients: Array) -> Array:

@@ -79,7 +79,7 @@ def test_only_sites_that_count_are_pooled():
     rows = {row["Site"]: row for row in read_table(results, "performance")}
     assert list(rows) == ["s0", "s1", "gone", "s3", "Pooled, 2 sites", "far", "again"]
     mean = np.average([each.performance.metrics["auc"].model.value for each in (small, large)], weights=[1, 3])
-    assert (rows["Pooled, 2 sites"]["Patients"], rows["Pooled, 2 sites"]["AUC"]) == ("400", f"{mean:.3f}")
+    assert (rows["Pooled, 2 sites"]["Patients"], rows["Pooled, 2 sites"]["AUC"]) == ("400", f"{mean:.2f}")
     assert (rows["gone"]["Gap"], rows["gone"]["AUC"]) == ("withdrew", "")
     assert read_table(results, "flow")[-1]["Site"] == "Total, 5 of 6 sites"
     lines = dict(summarise_results(results))
@@ -113,7 +113,7 @@ def test_a_total_with_a_hidden_cell_is_a_range():
     results = gather(describe(ages[:100], 60, 2, 38), describe(ages[100:], 90, 10, 100), tiny, kind="description")
     assert [(row["s0"], row["s2"], row["Total, 2 of 3 sites"]) for row in read_table(results, "table1")] == [
         ("100", "n/a", "300"),
-        ("29.90 (5.80)", "n/a", f"{ages.mean():.1f} (17.4)"),  # 17.35, from rounded parts
+        ("29.9 (5.8)", "n/a", f"{ages.mean():.1f} (17.4)"),  # 17.35, from rounded parts
         ("60 (60.0)", "n/a", "150 (50.0)"),
         ("fewer than 5", "n/a", "11 to 14"),
         ("36 to 39", "n/a", "136 to 139"),
@@ -171,12 +171,12 @@ def read_axis(plot, anchor, coordinate):
 
 
 def test_the_plots_show_the_figures_of_the_tables():
-    results = gather(draw_figures("binary", 300))
+    results = gather(release(draw_figures("binary", 300), 5, b""))
     forest, calibration = read_plots(render_results(results)[PAGE])
     (row,) = read_table(results, "performance")
     (interval,) = forest.iterfind("{*}line[@stroke-width]")
     ends = read_axis(forest, "middle", "x")([float(interval.get(end)) for end in ("x1", "x2")])
-    assert ends == pytest.approx([float(row["AUC lower"]), float(row["AUC upper"])], abs=0.002)
+    assert [f"{end:.2f}" for end in ends] == [row["AUC lower"], row["AUC upper"]]
     across, up = read_axis(calibration, "middle", "x"), read_axis(calibration, "end", "y")
     baseline = 2.8  # a label stands so far below its tick
     circles = calibration.iterfind("{*}circle")

@@ -1,5 +1,5 @@
 # Prints reference.json for test_statistics.py. Usage: Rscript reference.R > reference.json
-suppressMessages({library(pROC); library(metafor); library(survival)})
+suppressMessages({library(pROC); library(metafor); library(survival); library(brglm2)})
 i <- 1:120
 x <- round(2 * sin(1.7 * i), 1); other <- round(x + cos(2.9 * i), 1); noise <- 2.5 * sin(0.37 * i^2)
 y <- as.integer(x + noise > 0.5); number <- x + noise; person <- (i - 1) %/% 3
@@ -16,8 +16,11 @@ jackknife <- function(fit) {
   steps <- (model.matrix(fit) %*% summary(fit)$cov.unscaled)[, 2] * residuals(fit, "response") / (1 - hatvalues(fit))
   c(coef(fit)[2], sd(steps) * 119 / sqrt(120))
 }
-out$logistic_slope <- jackknife(glm(y ~ x, binomial, epsilon = 1e-14)); out$linear_slope <- jackknife(lm(number ~ x))
-fit <- coxph(Surv(time, event) ~ x, ties = "breslow", robust = TRUE); out$cox_slope <- c(coef(fit), sqrt(fit$var))
+out$logistic_slope <- jackknife(glm(y ~ x, binomial, method = "brglmFit", type = "AS_mean", epsilon = 1e-12))
+out$linear_slope <- jackknife(lm(number ~ x))
+fit <- coxph(Surv(time, event) ~ x, ties = "breslow", robust = TRUE)
+penalised <- function(slope) with(coxph(Surv(time, event) ~ x, ties = "breslow", init = slope, iter.max = 0), loglik[1] - log(var[1]) / 2)
+out$cox_slope <- c(optimize(penalised, c(0, 1), maximum = TRUE, tol = 1e-9)$maximum, sqrt(fit$var))
 out$expected_events <- (event - residuals(coxph(Surv(time, event) ~ offset(x), ties = "breslow")))[1:4]
 values <- c(0.81, 0.70, 0.88, 0.76); errors <- c(0.03, 0.02, 0.04, 0.025)
 fit <- rma(values, sei = errors, weights = c(200, 600, 100, 300), method = "FE"); out$pooled <- c(fit$b, fit$se)
@@ -26,6 +29,6 @@ fit <- logits(test = "adhoc")
 out$random_effects <- c(plogis(c(fit$b, fit$ci.lb, fit$ci.ub)), sqrt(fit$tau2), fit$I2 / 100, fit$QEp)
 fit <- predict(logits(), pi.type = "Riley"); out$prediction <- plogis(c(fit$pi.lb, fit$pi.ub))
 values <- c(0.78, 0.77, 0.79, 0.78); fit <- logits(test = "adhoc"); out$agreeing <- plogis(c(fit$ci.lb, fit$ci.ub))
-versions <- sapply(c("base", "pROC", "metafor", "survival"), function(name) paste(name, packageVersion(name)))
+versions <- sapply(c("base", "pROC", "metafor", "survival", "brglm2"), function(name) paste(name, packageVersion(name)))
 lines <- sapply(out, function(numbers) paste(signif(numbers, 9), collapse = ", "))
 cat('{\n "versions": "', toString(versions), '"', sprintf(',\n "%s": [%s]', names(out), lines), "\n}\n", sep = "")

@@ -27,6 +27,7 @@ from flobc.studies.results.cohort import describe_numbers
 from flobc.studies.results.disclosure import release, suppress_cells
 from flobc.studies.results.figures import Cell, Flow, SiteFigures, parse_figures
 from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
+from flobc.studies.results.rounding import round_performance
 from tests.support.simulated_patients import draw_figures
 
 
@@ -117,7 +118,7 @@ def test_flow_and_table_one_count_patients(tmp_path):
     assert flow.patients == kept.sum() == flow.train + flow.validation + flow.test
     assert (flow.has_repeated_rows, flow.has_shared_patients) == (True, False)
     moments = found.columns[0].moments
-    assert (moments.mean, moments.deviation) == (age[kept].mean().round(1), age[kept].std(ddof=1).round(1))
+    assert (moments.mean, moments.deviation) == (age[kept].mean().round(), age[kept].std(ddof=1).round())
     assert found.columns[1].cells[0] == Cell(name="f", count=int((np.array(columns["sex"])[kept] == "f").sum()))
     ungrouped = describe_site(TaskUri("a.csv", "y"), tmp_path, 5).flow
     assert (ungrouped.patients, ungrouped.has_shared_patients) == (180, True)
@@ -140,7 +141,7 @@ def test_a_wide_table_fits_into_a_report(tmp_path):
     write(tmp_path, {f"{'𝄞' * 70}{column}": values for column in range(110)} | {"y": ["a", "b"] * 50})
     found = describe_site(TaskUri("a.csv", "y"), tmp_path, 5)
     assert (len(found.columns), found.omitted_columns) == (100, 10)
-    assert parse_figures(found.model_dump_json().encode()) == found
+    assert parse_figures(found.model_dump_json(include=set(SiteFigures.model_fields)).encode()).columns == found.columns
 
 
 def build_code_task(labels, outputs=1, **options):
@@ -167,7 +168,9 @@ def cox(risks, labels):
 def test_a_task_with_code_gets_its_metric_with_an_interval(labels, outputs, loss, metric, kind, name):
     """RESULTS-9."""
     task, splits, vector = build_code_task(labels, outputs, loss=loss, metrics=[metric])
-    found = release(measure_site(task, splits, vector, rows="test", min_patients=5), 5, b"").performance
+    exact = measure_site(task, splits, vector, rows="test", min_patients=5)
+    found = exact.performance
+    assert release(exact, 5, b"").performance.metrics[name].model.value == round(found.metrics[name].model.value, 2)
     assert found.kind == kind
     assert found.metrics[name].model.value == approx(task.measure(vector, splits.test)[metric], 1e-5)
     assert 0.01 < found.metrics[name].model.error < 0.1
@@ -218,7 +221,8 @@ def test_only_names_of_the_schema_leave(tmp_path):
 def test_the_accuracy_of_a_constant_model_gives_no_rare_class_away(tmp_path):
     """RESULTS-7."""
     task, splits, vector = load(tmp_path, draw_columns() | {"y": ["a"] * 497 + ["b", "c", "c"]})
-    exact = measure_site(task, splits, 0 * vector, rows="all", min_patients=5)
+    vector[-3] += 100  # the bias of the frequent class
+    exact = measure_site(task, splits, vector, rows="all", min_patients=5)
     assert exact.performance.metrics["accuracy"].model.value == 497 / 500
     assert release(exact, 5, b"").performance is None
 
@@ -230,7 +234,7 @@ def test_no_mean_gives_a_small_count_away():
         return describe_numbers("x", np.repeat([0, 1, 2, np.nan], counts), 5).moments
 
     assert describe(98, 2, 0, 0) is describe(49, 2, 49, 0) is describe(6, 6, 0, 50) is None
-    assert describe(66, 33, 0, 0).mean == 0.333
+    assert describe(66, 33, 0, 0).mean == 0.33
     assert len({describe(66 - missing, 33, 0, missing) for missing in range(1, 5)}) == 1
 
 
@@ -266,8 +270,10 @@ def test_metrics_leave_only_if_the_other_rows_have_no_small_cell(without, events
     exact = draw_figures(kind, 200, others=(without, events))
     found = release(exact, 5, b"").performance
     if not {without, events} & {1, 2, 3, 4}:
-        assert found == exact.performance
-        assert all(5 <= round(each.patients * each.observed.value) <= each.patients - 5 for each in found.groups)
+        assert found == round_performance(exact.performance)
+        assert all(
+            5 <= round(each.patients * each.observed.value) <= each.patients - 5 for each in exact.performance.groups
+        )
     elif found is not None:
         assert (found.events, found.metrics["accuracy"].minus_constant) == (None, None)
 
