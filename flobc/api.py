@@ -23,6 +23,7 @@ from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras
 from flobc.learning.task_api.task import Task
 from flobc.learning.user_code import plugins
+from flobc.model_export.folder import is_model_folder, is_study_folder
 from flobc.preparation.resolve import resolve
 from flobc.research.simulation.run_result import Callback, RunResult
 from flobc.research.simulation.runner import run_chain
@@ -150,6 +151,7 @@ def verify(
     *locations: Path | str,
     full: bool = False,
     chain_id: bytes | str | None = None,
+    head: bytes | str | None = None,
     key: Path | str | None = None,
     secrets: Path | str | None = None,
     allow_rules: str | Sequence[str] = (),
@@ -157,7 +159,8 @@ def verify(
     """Verify a chain from its genesis to its head. This needs neither the task nor torch.
 
     If the function returns, every check that was asked for was made and passed. The only exceptions are blocks and
-    updates that were deleted on purpose, which the report's ``warnings`` name.
+    updates that were deleted on purpose, which the report's ``warnings`` name. Its ``files.unchecked`` names
+    every file that is not proven.
 
     Args:
         *locations: The directory of a run or system, an exported chain, an archive, or ledgers as
@@ -165,6 +168,8 @@ def verify(
             only certificates and bodies are checked.
         full: Also recompute every model from its updates.
         chain_id: The expected chain id, as 32 bytes or 64 hex digits. Without it, you trust the genesis that you found.
+        head: The digest of a recent header, in the same form. The chain must have this block. Without it, you may have
+            an old copy, or a history that former validators made.
         key: The key file of a validator or auditor, to read encrypted updates.
         secrets: The secrets of encrypted updates: a validator's directory of them, or an auditor's file.
         allow_rules: Plug-in rules, as ``"module:object"``, that may be imported if the chain has them with the same
@@ -190,13 +195,16 @@ def verify(
         raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
     for location in locations:
         _require_type("A location", location, (str, PathLike), "a path or an address; give several as verify(*paths)")
+        if is_model_folder(path := expand_path(str(location))) or is_study_folder(path):
+            raise UsageError(f"{path} has files of a model or a study; check it with the command: flobc verify")
+    pinned = None if head is None else digest().read("head", spell(head))
     expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
     plugins.allow_rules([allow_rules] if isinstance(allow_rules, str) else allow_rules)
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader):
         require_chain_id(reader.genesis, expected)
-        report = verify_segments(segments, full=full)
+        report = verify_segments(segments, full=full, head=pinned)
     require_complete(report)
     return report
 

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import write_export
+from flobc.chain.inventory import list_files
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.round_observers import Progress
@@ -83,7 +84,17 @@ def list_parts(store: ObjectStore) -> list[Segment]:
 
 
 def _open_part(store: ObjectStore, name: str) -> ExportReader:
-    return ExportReader(f"{store.name}/{name}", partial(store.open, name))
+    reader = ExportReader(f"{store.name}/{name}", partial(store.open, name))
+    if name != (expected := get_part_name(reader.first, reader.height)):
+        reader.close()
+        raise DataError(f"{reader.name} has other blocks than its name says; rename it to {expected}.")
+    return reader
+
+
+def list_other_files(store: ObjectStore) -> tuple[str, ...]:
+    """Return the paths of the files in an object store that are no parts. **Raises** TransientError, UsageError."""
+    names = list_files(Path(store.name)) if isinstance(store, FolderStore) else store.list_names()
+    return tuple(f"{store.name}/{name}" for name in names if not _NAME.fullmatch(name))
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, TransientError, VerificationError, VersionError
 from flobc.learning.task_api.model_digest import compute_encoded_digest
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -34,22 +34,27 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
     return require_certified(reader.light_client, reader.require_block(height), height)
 
 
-def require_blocks(reader: ChainReader) -> None:
+def require_blocks(reader: ChainReader) -> list[Header]:
     """Check all that needs no rule of a round: the blocks from 1 on, the stored models, and the log's checksums.
 
-    So this works for the chains of all earlier releases (CHAIN-40). **Raises** VerificationError, DataError.
+    So this works for the chains of all earlier releases (CHAIN-40). Return the headers.
+
+    **Raises** VerificationError, DataError.
     """
     client = LightClient(reader.genesis)
+    headers = []
     heights = {reader.genesis.initial_model: 0}
     for height in range(1, reader.height + 1):
         block = reader.require_block(height)
         client.accept(block.header, block.certificate)
         require_body(block)
+        headers.append(block.header)
         heights |= dict.fromkeys(block.header.vectors, height)
     for digest, height in heights.items():
         if (data := reader.encoded_model(digest)) is not None:
             require_model_digest(reader.genesis.model, data, digest, height)
     deque(reader.records(), maxlen=0)
+    return headers
 
 
 def require_template(closed: ClosedRound, stored: Block) -> None:

@@ -10,7 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.chain.archive import is_archive, list_parts, open_object_store
+from flobc.chain.archive import is_archive, list_other_files, list_parts, open_object_store
+from flobc.chain.local_system_directory import is_system_directory
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.verify_segments import Segment
@@ -64,13 +65,14 @@ def open_segments(
         if callable(location) or not is_archive(location):
             open_reader = location if callable(location) else partial(open_location, location, find_tls)
             segment, probed = _probe(open_reader, is_alone=len(locations) == 1)
-            segments.append(segment)
+            segments.append(dataclasses.replace(segment, others=() if callable(location) else _list_system(location)))
             beside = beside if beside is not None and beside.keys else probed
             continue
-        parts = list_parts(open_object_store(location))
+        store = open_object_store(location)
+        parts = list_parts(store)
         if not parts:
             raise UsageError(f"There is no archive in {location} yet; write one with: flobc chain archive")
-        segments += parts
+        segments += [dataclasses.replace(parts[0], others=list_other_files(store)), *parts[1:]]
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
         reader = load_decryption_keys(open_segment(), key_file, secrets)
@@ -81,6 +83,14 @@ def open_segments(
 
     segments = [dataclasses.replace(segment, open=partial(open_readable, segment.open)) for segment in segments]
     return segments[0].open(), segments
+
+
+def _list_system(location: str) -> tuple[str, ...]:
+    """Return all that a system's directory holds. Its chain is read from its servers' data, so no file is proven."""
+    root = expand_path(location)
+    if parse_ledgers(location) or not is_system_directory(root):
+        return ()
+    return tuple(f"{path}/" if path.is_dir() else str(path) for path in root.iterdir())
 
 
 def _probe(open_reader: Callable[[], ChainReader], *, is_alone: bool) -> tuple[Segment, ChainReader]:

@@ -51,6 +51,7 @@ class ModelReplay:
 
     ``vectors`` has the model, the moments and the residual of the last block by digest, as far as they are in memory.
     Others are read from the reader. ``lacks_base`` is set if the last block was skipped because one of them is missing.
+    ``proven_updates`` has the ids of the updates whose stored payload was found to be the certified one.
     """
 
     def __init__(self, reader: ChainReader, parent: Header | None = None) -> None:
@@ -60,6 +61,7 @@ class ModelReplay:
         self._params = (self._parent.next_configuration or reader.light_client.find_configuration(self._parent)).params
         self.vectors: dict[bytes, Vector] = {}
         self.lacks_base = False
+        self.proven_updates: list[bytes] = []
 
     def advance(self, block: Block) -> str | None:
         """Recompute the result of the next block. Return None, or a text that names the missing data.
@@ -135,6 +137,8 @@ class ModelReplay:
             raise VerificationError(
                 height, "ROUND-4", f"the stored chunks of update {name} do not hash to the root that its trainer signed"
             )
+        if is_known:
+            self.proven_updates.append(update)
         return signed
 
 

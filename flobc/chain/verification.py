@@ -16,14 +16,16 @@ except that no log leads to them.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from flobc.chain.block_checks import damage_breaks, require_model_digest, require_same, require_template
+from flobc.chain.inventory import MISSING, Inventory, build_inventory
 from flobc.chain.privacy_spent import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
+from flobc.chain.readers.export import GENESIS, LOG, get_block_entry, get_model_entry, get_payload_entry
 from flobc.chain.round_observers import Progress
 from flobc.chain.update_readers import describe_readers
 from flobc.errors import DataError, IncompleteError, VerificationError
@@ -63,6 +65,8 @@ class VerifyReport:
         reconfigurations: Heights of the blocks that changed validators, trainers or params.
         has_log: False if blocks came from ledgers or their export, which store no log.
         readers: Who could read the updates, in words.
+        files: How many files are ``proven``, and the paths of all others as the keys of ``unchecked``. Only ``verify``
+            lists files.
     """
 
     chain: bytes
@@ -81,6 +85,7 @@ class VerifyReport:
     reconfigurations: tuple[int, ...] = ()
     has_log: bool = True
     readers: str = ""
+    files: Inventory = dataclasses.field(default_factory=Inventory, compare=False)
 
     @property
     def complete(self) -> bool:
@@ -109,6 +114,37 @@ def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
     if expected is not None and expected != actual:
         sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
         raise VerificationError(0, "CHAIN-1", sentence)
+
+
+def require_head(headers: Collection[bytes], expected: bytes | None) -> None:
+    """Check that ``--head``, if given, is the digest of one of these linked headers. **Raises** VerificationError."""
+    if expected is not None and expected not in headers:
+        raise VerificationError(
+            0,
+            "CHAIN-42",
+            f"no block here is the expected head {expected.hex()}, so this copy is older, lacks blocks, or has another "
+            "history; get a copy with that block.",
+        )
+
+
+def build_chain_inventory(
+    reader: ChainReader, vectors: Iterable[bytes], proven: Iterable[str], *, is_replayed: bool
+) -> Inventory:
+    """Return the files of a reader whose blocks are verified (CHAIN-41).
+
+    ``vectors`` are the digests with which stored models were compared, and ``proven`` are further files.
+    ``is_replayed`` says whether the log leads to all blocks.
+    """
+    present = set(reader.list_files())
+    blocks = map(get_block_entry, range(reader.first, reader.height + 1))
+    parts = {}
+    if LOG in present and is_replayed:
+        parts[LOG] = "its records that led to no block"
+    elif LOG not in present and present and reader.height:
+        parts[LOG] = MISSING
+    if reader.has_other_bytes():
+        parts[""] = "its bytes outside of the entries"
+    return build_inventory(present, {GENESIS, *blocks, *map(get_model_entry, vectors), *proven}, parts)
 
 
 def require_complete(report: VerifyReport) -> None:
@@ -206,7 +242,8 @@ def describe_beginning(reader: ChainReader) -> tuple[str, ...]:
 class Verification:
     """Verifies what one reader has, height by height.
 
-    ``missing`` says why the first model that was skipped was not recomputed.
+    ``missing`` says why the first model that was skipped was not recomputed. ``headers`` has the digests of the
+    verified headers.
 
     ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
     ``base`` has the model and the moments to start from, if this segment continues one that was verified just before.
@@ -243,6 +280,8 @@ class Verification:
         self._unstored: list[int] = []
         self.missing = ""
         self.gaps: dict[int, Gap] = {}
+        self.headers: set[bytes] = set()
+        self._stored_vectors: set[bytes] = set()
 
     @property
     def vectors(self) -> dict[bytes, Vector]:
@@ -285,6 +324,13 @@ class Verification:
             log_lost=tuple(self._log_lost),
             reconfigurations=tuple(item.header.height for item in self._light.reconfigurations),
             readers=describe_readers(self._reader.genesis, self._light.reconfigurations),
+        )
+
+    def build_inventory(self, proven: Iterable[str]) -> Inventory:
+        """Return the reader's files after ``run``. The caller has checked the files ``proven``."""
+        payloads = () if self._replay is None else map(get_payload_entry, self._replay.proven_updates)
+        return build_chain_inventory(
+            self._reader, self._stored_vectors, (*proven, *payloads), is_replayed=not self._unlogged
         )
 
     def _compute_epsilon(self) -> float | None:
@@ -426,6 +472,7 @@ class Verification:
         if defect is not None:
             raise VerificationError(block.height, *defect)
         self._parent = block.header
+        self.headers.add(compute_header_digest(block.header))
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
         if self._replay is not None and block.height > self._base_height:
@@ -452,6 +499,7 @@ class Verification:
                     data = self._reader.encoded_model(digest)
                 if data is not None:
                     require_model_digest(self._reader.genesis.model, data, digest, height)
+                    self._stored_vectors.add(digest)
         self._checked = digests
 
     def _build_warnings(self) -> list[str]:

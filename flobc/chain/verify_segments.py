@@ -14,6 +14,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from flobc.chain.inventory import Inventory, build_inventory
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import Progress
 from flobc.chain.verification import (
@@ -24,6 +25,7 @@ from flobc.chain.verification import (
     describe_skipped,
     describe_span,
     mark_forgotten,
+    require_head,
 )
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import compute_header_digest
@@ -35,11 +37,15 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Segment:
-    """Some consecutive blocks of a chain, from ``first`` to ``height``. ``open`` opens their reader."""
+    """Some consecutive blocks of a chain, from ``first`` to ``height``. ``open`` opens their reader.
+
+    ``others`` are the paths of files beside them, which that reader does not list.
+    """
 
     first: int
     height: int
     open: Callable[[], ChainReader]
+    others: tuple[str, ...] = ()
 
 
 def verify_segments(
@@ -47,27 +53,28 @@ def verify_segments(
     *,
     full: bool,
     progress: Progress | None = None,
-    check: Callable[[ChainReader], None] = lambda _: None,
+    check: Callable[[ChainReader], Iterable[str]] = lambda _: (),
+    head: bytes | None = None,
 ) -> VerifyReport:
     """Verify each segment like ``verify_chain``, and check that together they are one chain. Return one report.
 
     Only the segments at a joint are open at the same time. Blocks that were deleted before they were archived cause a
-    warning. All other missing blocks are errors. ``check`` gets each verified segment, to check further rules.
+    warning. All other missing blocks are errors. ``check`` gets each verified segment, to check further rules, and
+    returns the files that it has proven. ``head`` is the digest of a header that the chain must have.
 
     **Raises** VerificationError, DataError, TransientError.
     """
     ordered = sorted(segments, key=lambda segment: (segment.first, segment.height))
     total = max(segment.height for segment in ordered)
-    joined = _JoinedSegments(full, None if progress is None else lambda done, _: progress(done, total))
+    joined = _JoinedSegments(full, None if progress is None else lambda done, _: progress(done, total), check, head)
     with ExitStack() as older:
         for segment in ordered:
             with ExitStack() as opened:
                 reader = opened.enter_context(closing(segment.open()))
                 if joined.take(reader):
                     older.close()
-                check(reader)
                 older.enter_context(opened.pop_all())
-        return joined.build_report()
+        return joined.build_report([name for segment in ordered for name in segment.others])
 
 
 class _JoinedSegments:
@@ -76,7 +83,13 @@ class _JoinedSegments:
     The log of a live chain's export may certify blocks that the export does not contain. They do not count.
     """
 
-    def __init__(self, full: bool, progress: Progress | None) -> None:
+    def __init__(
+        self, full: bool, progress: Progress | None, check: Callable[[ChainReader], Iterable[str]], head: bytes | None
+    ) -> None:
+        self._check = check
+        self._head = head
+        self._headers: set[bytes] = set()
+        self._files = Inventory()
         self._full = full
         self._progress = progress
         self._newest: ChainReader | None = None
@@ -108,6 +121,8 @@ class _JoinedSegments:
         verification = Verification(reader, self._full, self._progress, base)
         report = verification.run()
         self._add(report)
+        self._files = self._files.join(verification.build_inventory(self._check(reader)), reader.name)
+        self._headers |= verification.headers & {self._head}
         self._missing = self._missing or verification.missing
         self._gaps |= verification.gaps
         reach = min(report.height, reader.height)
@@ -123,7 +138,8 @@ class _JoinedSegments:
 
     def _begin(self, reader: ChainReader) -> None:
         self._first = reader.first
-        self._warnings += _describe_lost(reader) or describe_beginning(reader)
+        is_lost = reader.lost == range(1, reader.first)  # an unsigned manifest could name fewer blocks
+        self._warnings += _describe_lost(reader) if is_lost else describe_beginning(reader)
 
     def _check_joint(self, before: ChainReader, reader: ChainReader) -> None:
         """Check that ``reader`` belongs to the same chain as ``before`` and continues it."""
@@ -138,7 +154,7 @@ class _JoinedSegments:
         top = self._reach
         if reader.first > top + 1:
             missing = range(top + 1, reader.first)
-            if reader.lost != missing:
+            if reader.lost != missing or self._head is not None:  # a head proves nothing across a gap
                 verb = "is" if len(missing) == 1 else "are"
                 raise VerificationError(
                     missing[0],
@@ -166,12 +182,14 @@ class _JoinedSegments:
         self._rejected += report.rejected_records
         self._warnings += report.warnings
 
-    def build_report(self) -> VerifyReport:
-        """Return one report about all segments."""
+    def build_report(self, others: Iterable[str]) -> VerifyReport:
+        """Return one report about all segments and the ``others`` beside them. **Raises** VerificationError."""
+        require_head(self._headers, self._head)
         top = self._top
         assert top is not None
         report = dataclasses.replace(
             top,
+            files=build_inventory(others, ()).join(self._files),
             first=self._first,
             blocks_checked=self._blocks,
             recomputed=tuple(sorted(self._recomputed)),

@@ -167,13 +167,17 @@ class ChainLocation:
             raise UsageError(f"{path} has no chain; only a site that has finished a training exports one.")
         return path / CHAIN
 
+    def find_study_folder(self) -> Path | None:
+        """Return the study's folder that PATH is, or whose chain it is; otherwise None. **Raises** UsageError."""
+        file = self._find_study_chain() or self.path
+        return file.parent if file is not None and file.name == CHAIN and is_study_folder(file.parent) else None
+
     def read_annotations(self, reader: ChainReader) -> Annotations:
         """Return what the open chain's study, or the folder around it, says about it. **Raises** FlobcError."""
-        file = self._find_study_chain() or self.path
-        if file is not None and file.name == CHAIN and is_study_folder(file.parent):
+        if (folder := self.find_study_folder()) is not None:
             from flobc.studies.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
 
-            return read_export_annotations(file.parent, reader.genesis)
+            return read_export_annotations(folder, reader.genesis)
         from flobc.study_proof.stored_study import read_annotations  # noqa: PLC0415 - as above
 
         return read_annotations(reader, self.path)

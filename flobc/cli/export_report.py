@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from typing import Any
 
 from flobc.chain.update_readers import describe_readers
+from flobc.cli.inventory_report import show_verdict
 from flobc.cli.model_report import describe_study, show_study, show_writer
 from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.rules.recomputing import describe_recomputed
@@ -15,13 +17,19 @@ from flobc.studies.site.study_results import Delivery, describe_absence
 
 def describe_export(report: ExportReport) -> dict[str, Any]:
     """Return the report as JSON data."""
-    return {"verified": True, "release": report.release, "studies": list(map(_describe_delivery, report.deliveries))}
+    return {
+        "verified": True,
+        "kind": "study",
+        "files": asdict(report.files),
+        "release": report.release,
+        "studies": list(map(_describe_delivery, report.deliveries)),
+    }
 
 
 def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
     outcome = delivery.outcome
     return {
-        **describe_study(outcome.study),
+        **describe_study(outcome.study, outcome.statuses),
         "model": delivery.model and delivery.model.hex(),
         "protocol": outcome.study.genesis.version,
         "has_chain": delivery.has_chain,
@@ -35,10 +43,10 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
 
 def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
     """Yield the report as names and values for people."""
-    yield "verified", "yes"
+    yield from show_verdict("a study's results", report.files)
     for delivery in report.deliveries:
         outcome = delivery.outcome
-        yield from show_study(outcome.study)
+        yield from show_study(outcome.study, outcome.statuses)
         if delivery.model is not None:
             best = f"the best one of the verified chain, of round {delivery.height}"
             proof = best if delivery.has_chain else "the folder has no chain of it"
@@ -49,6 +57,8 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
         yield "reports signed by", ", ".join(sorted(outcome.reports)) or "nobody"
         yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())
         yield from (("ignored", str(item)) for item in outcome.ignored)
+    if report.headers:
+        yield "head", report.headers[-1].hex()
     yield "page and tables", "not checked" if report.unchecked else "follow from these reports"
     yield "written by", show_writer(report.release, report.deliveries[0].outcome.study.genesis.version)
     yield "not proved", "that a site's statistics are true, and which code, data and noise it really used"
@@ -57,8 +67,6 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
 def list_export_warnings(report: ExportReport) -> Iterator[str]:
     """Yield a sentence for each part of the folder that was not checked."""
     yield from report.unchecked
-    for path in report.other_files:
-        yield f"{str(path)!r} is not part of the study's results, and was not checked."
     protocol = report.deliveries[0].outcome.study.genesis.version
     if not is_current(protocol) and any(delivery.has_chain for delivery in report.deliveries):
         yield f"The chain's blocks were checked, but its log was not replayed: it has {describe_protocol(protocol)}."

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +11,7 @@ from flobc.analysis.problem_notices import describe_site_table, list_site_warnin
 from flobc.analysis.site_table import SiteTable, describe_cells, list_cells
 from flobc.chain.update_readers import describe_readers
 from flobc.chain.verification import describe_span
+from flobc.cli.inventory_report import show_verdict
 from flobc.cli.output import print_table
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
@@ -20,6 +21,7 @@ from flobc.text.formatting import show_count, show_text
 if TYPE_CHECKING:
     from flobc.model_export.proof import ModelReport
     from flobc.study_proof.proof import StartedStudy
+    from flobc.study_proof.records import Status
 
 _LISTED = 12
 """Longer lists are cut, so that the answer fits on a screen. With --json, they are complete."""
@@ -30,11 +32,14 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
     history = report.history
     return {
         "verified": True,
+        "kind": "model",
+        "files": asdict(report.files),
+        "head": report.head and report.head.hex(),
         "chain": get_chain_id(report.genesis).hex(),
         "height": report.height,
         "protocol": report.genesis.version,
         "release": report.release,
-        "study": None if report.study is None else describe_study(report.study),
+        "study": None if report.study is None else describe_study(report.study, report.statuses),
         "task": report.genesis.task,
         "code": report.genesis.code.hex() or None,
         "tensors": asdict(report.tensors),
@@ -54,11 +59,13 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
 def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     """Yield the report as names and values for people."""
     genesis = report.genesis
-    yield "verified", "yes"
+    yield from show_verdict("a model", report.files)
     yield "chain", get_chain_id(genesis).hex()
+    if report.head is not None:
+        yield "head", report.head.hex()
     yield "model", f"height {report.height}; {show_count(report.tensors.checked, 'tensor')} with the chain's values"
     if report.study is not None:
-        yield from show_study(report.study)
+        yield from show_study(report.study, report.statuses)
     yield "task", _escape(genesis.task)
     yield "code", genesis.code.hex() or "the genesis names none"
     if report.reconfigurations:
@@ -68,8 +75,6 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     yield "privacy", _show_privacy(report)
     yield "written by", show_writer(report.release, genesis.version)
     yield "not proved", "which code, data and noise each trainer really used"
-    if report.uncertified:
-        yield "not certified", ", ".join(map(_escape, report.uncertified))  # all, or a forger could hide one
 
 
 def show_writer(release: str | None, protocol: int) -> str:
@@ -97,11 +102,12 @@ def _name(report: ModelReport, key: bytes) -> str:
     return short_id(key) if report.study is None else report.study.names[key]
 
 
-def describe_study(study: StartedStudy) -> dict[str, Any]:
+def describe_study(study: StartedStudy, statuses: Mapping[str, Status]) -> dict[str, Any]:
     """Return who consented to what as JSON data."""
     proposed = study.proposed
     return {
         "federation": proposed.record.federation.hex(),
+        "federation_version": proposed.proposal.version.hex(),
         "digest": proposed.id.hex(),
         "name": proposed.proposal.name,
         "purpose": proposed.proposal.purpose,
@@ -110,18 +116,23 @@ def describe_study(study: StartedStudy) -> dict[str, Any]:
         "rounds": proposed.proposal.rounds,
         "training": json.loads(study.genesis.training),
         "consented": list(study.consents),
+        "ends": {name: statuses[name].state if name in statuses else None for name in study.consents},
         "validators": list(study.validator_addresses),
     }
 
 
-def show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
-    """Yield who consented to what as names and values for people."""
+def show_study(study: StartedStudy, statuses: Mapping[str, Status]) -> Iterator[tuple[str, str]]:
+    """Yield who consented to what, and who left, as names and values for people."""
+    from flobc.study_proof.record_files import list_ends  # noqa: PLC0415 - loads pydantic and X.509
+
     proposed = study.proposed
     proposal = proposed.proposal
     training = ", ".join(f"{name} {value}" for name, value in json.loads(study.genesis.training).items() if value)
     yield "federation", f"{proposed.version.name}, {proposed.record.federation.hex()}"
+    yield "its version", proposal.version.hex()
     yield "study", f"{proposal.name}, proposed by {proposed.proposer}: {proposal.purpose}"
     yield "consented", f"{_join(list(study.consents))}, with the data set {proposal.dataset}"
+    yield from list_ends(study, statuses)
     if not proposal.rounds:
         return
     if proposal.held_out:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from flobc.analysis.absences import read_attendance
@@ -28,6 +28,9 @@ from flobc.text.formatting import build_table, escape_markdown
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
+_HOW_TO_CHECK = (
+    "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`."
+)
 _RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
 
 
@@ -80,9 +83,16 @@ def _describe_study(study: StudySummary) -> str:
         f"proposed it for this purpose: {purpose}",
         f"These sites consented to its code and settings, each with its data set {study.dataset}: {members}.",
         f"Invited, but not taking part: {', '.join(study.not_taking_part)}." if study.not_taking_part else "",
-        "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`.",
+        _HOW_TO_CHECK,
     ]
     return "\n\n".join(filter(None, paragraphs))
+
+
+def add_ends(card: str, ends: Iterable[tuple[str, str]]) -> str:
+    """Return a study's card with how its sites have ended, as ``list_ends`` gives it, right after their consents."""
+    items = "\n".join(f"- {name.capitalize()}: {escape_markdown(value)}" for name, value in ends)
+    before, found, after = card.partition(f"\n{_HOW_TO_CHECK}")
+    return f"{before}\nThe sites have signed how their part ended:\n\n{items}\n{found}{after}"
 
 
 def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> str:

@@ -27,8 +27,8 @@ from flobc.learning.data.task_uri import ENCODING, format_encoding
 from flobc.learning.frameworks.tensor_files import compare_tensors
 from flobc.learning.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
 from flobc.learning.task_api.task import Splits, Task, Vector
-from flobc.model_export.card import NO_TEST_SET, build_card
-from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, VECTOR
+from flobc.model_export.card import NO_TEST_SET, add_ends, build_card
+from flobc.model_export.folder import BLOCKS, CARD, FORMAT, GENESIS, MANIFEST, VECTOR
 from flobc.model_export.proof import (
     ABSENT,
     CONVERTED,
@@ -45,6 +45,15 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
 from flobc.protocol.versions import describe_format
+from flobc.study_proof.proof import StartedStudy
+from flobc.study_proof.record_files import (
+    FOLDERS,
+    list_ends,
+    load_records,
+    read_statuses,
+    write_records,
+)
+from flobc.study_proof.records import BoardRecord, Status
 from flobc.study_proof.stored_study import find_study
 
 logger = logging.getLogger(__name__)
@@ -120,6 +129,7 @@ def export_folder(
     key: Path | None = None,
     splits: Splits | str = NO_TEST_SET,
     sites: Sequence[SiteNodes] = (),
+    study_folder: Path | None = None,
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
 
@@ -130,7 +140,7 @@ def export_folder(
     incomplete folder. The card has the table of a run's ``sites``, or of a study's.
 
     With ``key``, the folder is signed (:mod:`flobc.model_export.signature`). If the reader has a study's
-    proof, the folder also proves who consented.
+    proof, the folder also proves who consented. With the ``study_folder``, it proves who finished or withdrew.
 
     **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty, the key cannot be used, the
     study's proof is invalid, or the folder loads as another model.
@@ -150,7 +160,7 @@ def export_folder(
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
         if study is not None and reader.study_proof is not None:
             write_study(study, reader.study_proof, partial)
-        card = partial / "README.md"
+        card = partial / CARD
         begun = card.read_text(encoding="utf-8") if card.exists() else ""
         write_atomically(card, [build_card(reader, manifest, results, begun, sites).encode()])
         write_atomically(partial / GENESIS, [encode(reader.genesis)])
@@ -162,8 +172,27 @@ def export_folder(
             shutil.copymode(card, path)  # safetensors writes files that only their owner can read
         manifest["files"] = hash_files(partial)
         write_atomically(partial / MANIFEST, [json.dumps(manifest, indent=2).encode(), b"\n"])
+        if study is not None and study_folder is not None:
+            manifest = add_statuses(study, load_records(Status, study, study_folder), partial)
         if key is not None:
             sign_folder(partial, key)
+    return manifest
+
+
+def add_statuses(study: StartedStudy, statuses: Sequence[BoardRecord], folder: Path) -> dict[str, Any]:
+    """Add the sites' final statuses to the proof and the card of a study's model (STUDY-25). Return its new manifest.
+
+    A site signs its status only after it has exported the model. **Raises** DataError, OSError.
+    """
+    ends = list_ends(study, read_statuses(study, statuses))
+    write_records(study, statuses, folder)
+    card = folder / CARD
+    text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
+    write_atomically(card, [add_ends(text, ends).encode()])
+    manifest: dict[str, Any] = json.loads((folder / MANIFEST).read_bytes())
+    for path in (card, *sorted((folder / FOLDERS[Status]).glob("[!.]*"))):
+        manifest["files"][path.relative_to(folder).as_posix()] = sha256(path.read_bytes()).hexdigest()
+    write_atomically(folder / MANIFEST, [json.dumps(manifest, indent=2).encode(), b"\n"])
     return manifest
 
 

@@ -6,6 +6,7 @@ FORMAT = "flobc-model"
 MANIFEST = "flobc.json"
 VECTOR = "flobc.vector"
 BLOCKS = "flobc.blocks"
+CARD = "README.md"
 GENESIS = "genesis"
 CHAIN = "chain.flobc.zip"
 REPORTS = "reports"
@@ -15,8 +16,8 @@ RESULTS_MANIFEST = "flobc-results.json"
 
 
 def is_model_folder(path: Path) -> bool:
-    """Return whether this is the folder of an exported model, even an incomplete one."""
-    return (path / BLOCKS).is_file() or ((path / MANIFEST).is_file() and not (path / "blocks").is_dir())
+    """Return whether a folder has any file of a model's proof. No further file makes it another kind (CHAIN-41)."""
+    return any((path / name).exists() for name in (MANIFEST, VECTOR, BLOCKS))
 
 
 def is_study_folder(path: Path) -> bool:

@@ -12,21 +12,23 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.stores import decode_model
 from flobc.analysis.site_table import SiteTable, SiteTotals, read_block_measurements
 from flobc.chain.annotations import SiteNodes
+from flobc.chain.block_checks import damage_breaks
 from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.inventory import Inventory, build_inventory, list_files, require_regular_files
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import require_usable
 from flobc.chain.verification import require_chain_id
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError, VersionError
 from flobc.learning.data.task_uri import ENCODING, format_encoding
-from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors
+from flobc.learning.frameworks.tensor_files import WEIGHTS, TensorReport, compare_tensors, has_plain_header
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import find_other_file, list_model_files
@@ -46,6 +48,14 @@ from flobc.protocol.roles.light_client import require_body, require_certified
 from flobc.protocol.versions import find_release, read_format
 from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.study_proof.proof import StartedStudy, validate_configuration
+from flobc.study_proof.record_files import (
+    get_record_path,
+    list_missing,
+    load_records,
+    read_statuses,
+)
+from flobc.study_proof.records import Status
+from flobc.study_proof.stored_study import list_proven
 
 ABSENT = "absent_tensors"
 CONVERTED = "has_converted_tensors"
@@ -64,12 +74,14 @@ class History:
 
     Attributes:
         heights: The heights of the blocks. They end with the model's.
+        headers: The digests of their headers.
         trained: For each trainer, the number of these blocks with an update of it.
         totals: Their sums for the table of sites.
         epsilon: The greatest epsilon of a trainer's updates up to the model. None without noise, or if it is unknown.
     """
 
     heights: range
+    headers: tuple[bytes, ...]
     trained: Mapping[bytes, int]
     totals: SiteTotals
     epsilon: float | None
@@ -77,16 +89,26 @@ class History:
 
 @dataclass(frozen=True)
 class ModelReport:
-    """What a valid folder proves. The chain says nothing about the ``uncertified`` files and the ``release``."""
+    """What a valid folder proves. The chain says nothing about the ``release``.
+
+    ``head`` is the digest of the model's header, or None at height 0. ``statuses`` are the sites' final ones.
+    """
 
     genesis: Genesis
     height: int
     reconfigurations: Reconfigurations
     tensors: TensorReport
     history: History
-    uncertified: tuple[str, ...]
+    head: bytes | None
+    statuses: Mapping[str, Status]
+    files: Inventory
     study: StartedStudy | None
     release: str | None
+
+    @property
+    def uncertified(self) -> tuple[str, ...]:
+        """The files of which no part is proven."""
+        return tuple(name for name, part in self.files.unchecked.items() if not part)
 
     @property
     def site_table(self) -> SiteTable | None:
@@ -152,6 +174,8 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     **Raises** VerificationError that names what is wrong or missing, VersionError if this release cannot read the
     folder, and DataError if the genesis cannot be used.
     """
+    with damage_breaks(0, _RULE):
+        require_regular_files(folder)
     try:
         release = _read_release(folder)
         genesis = require_usable(load_genesis_file(folder / GENESIS, release, reads_earlier=True), str(folder))
@@ -161,7 +185,6 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     require_chain_id(genesis, chain_id)
     height = 0
     try:
-        _require_no_links(folder)
         _require_no_results(folder)
         manifest, head, appointing = _read_manifest(folder, genesis.version)
         height = 0 if head is None else head.header.height
@@ -174,6 +197,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         study = _read_study(folder, genesis, federation_id)
         if study is not None:
             _validate_consented(study, height, known, history)
+        statuses = {} if study is None else read_statuses(study, load_records(Status, study, folder))
         _validate_files(manifest["files"], hash_files(folder))
         _validate_model_files(folder, genesis, manifest)
     except VersionError:
@@ -187,10 +211,29 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
             f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
             "cannot be compared with it; ask for the chain, and export the model yourself.",
         )
-    proof: tuple[str, ...] = (GENESIS, VECTOR, BLOCKS, STUDY, *(() if study is None else _list_study_files(study)))
-    proof += tuple(list_model_files(genesis.model))
-    uncertified = tuple(name for name in manifest["files"] if name not in proof and not WEIGHTS.fullmatch(name))
-    return ModelReport(genesis, height, known, tensors, history, uncertified, study, release)
+    digest = None if head is None else compute_header_digest(head.header)
+    report = ModelReport(genesis, height, known, tensors, history, digest, statuses, Inventory(), study, release)
+    return replace(report, files=_build_inventory(folder, report))
+
+
+def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
+    """Return what the checks have proven of a valid folder's files (CHAIN-41)."""
+    present = set(list_files(folder))
+    weights = set(filter(WEIGHTS.fullmatch, present))
+    certified = present.intersection(list_model_files(report.genesis.model))
+    proven = {GENESIS, VECTOR, BLOCKS, *weights, *certified}
+    parts = {MANIFEST: "its fields that are not in the chain"}
+    parts |= {name: "its layout, versions and local paths" for name in certified if name.endswith("config.json")}
+    parts |= {name: "its metadata" for name in weights if not has_plain_header(folder / name)}
+    if report.tensors.by_value:
+        parts |= dict.fromkeys(weights, "its metadata, and the names of some tensors")
+    if len(report.history.heights) < report.height:
+        parts[BLOCKS] = "its first blocks are missing"
+    if report.study is not None:
+        proven.update(_list_study_files(report.study), list_proven((folder / STUDY).read_bytes()))
+        proven.update(get_record_path(Status, name) for name in report.statuses)
+        parts |= list_missing(Status, report.study, report.statuses)
+    return build_inventory(present, proven, parts)
 
 
 def _read_release(folder: Path) -> str | None:
@@ -210,14 +253,6 @@ def _require_genesis_digest(folder: Path, chain_id: bytes | None) -> None:
     path = folder / GENESIS
     if chain_id and path.is_file() and hashlib.sha256(tagged(Genesis.__name__, path.read_bytes())).digest() != chain_id:
         raise VerificationError(0, "CHAIN-1", f"this is not the expected chain {chain_id.hex()}; get another copy.")
-
-
-def _require_no_links(folder: Path) -> None:
-    """Libraries follow links, also into folders that no manifest lists."""
-    for path in sorted(folder.rglob("*")):
-        name = path.relative_to(folder).as_posix()
-        if path.is_symlink() and not name.startswith("."):
-            raise DataError(f"{name!r} is a symbolic link, so verify and use a copy without links (cp -rL)")
 
 
 def _require_no_results(folder: Path) -> None:
@@ -299,7 +334,7 @@ def _validate_files(listed: Mapping[str, str], actual: Mapping[str, str]) -> Non
 def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> None:
     """Check tokenizer, chat template and adapter configuration (CHAIN-38). An export without the task has none."""
     certified = list_model_files(genesis.model)
-    present = [name for name in manifest["files"] if name in certified or _OVERRIDING.fullmatch(name)]
+    present = [name for name in list_files(folder) if name in certified or _OVERRIDING.fullmatch(name)]
     if not certified or not (present or any(folder.glob("*config.json"))):
         return
     if (other := find_other_file(folder, genesis.model)) is not None:
@@ -333,8 +368,10 @@ def read_folder_blocks(folder: Path) -> Iterator[Block]:
     size_bytes = (folder / BLOCKS).stat().st_size
     with (folder / BLOCKS).open("rb") as file:
         while length := file.read(_LENGTH_BYTES):
+            if (length_bytes := int.from_bytes(length, "big")) > size_bytes - file.tell():
+                raise DataError(f"{BLOCKS} is damaged (it ends within a block)")
             try:
-                yield decode(layout, file.read(min(int.from_bytes(length, "big"), size_bytes)))
+                yield decode(layout, file.read(length_bytes))
             except ProtocolError as error:
                 raise DataError(f"{BLOCKS} is damaged ({error})") from error
 
@@ -344,6 +381,7 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
     totals = SiteTotals()
     updates = 0
     heights = range(0)
+    headers = []
     last = None
     for block in read_folder_blocks(folder):
         if last is not None and block.header.parent != compute_header_digest(last):
@@ -351,6 +389,7 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
         require_quorum(genesis, known, block.header, block.certificate)
         require_body(block)
         last = block.header
+        headers.append(compute_header_digest(last))
         heights = range(heights.start or block.height, block.height + 1)
         trained.update({item.trainer for item in block.body.decisions})
         totals.add(read_block_measurements(block))
@@ -360,7 +399,9 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
     # An update states how many came before it, so deleted blocks matter only for trainers without a later update.
     has_everyone = genesis.params.admission.mode == "allowlist" and not known and all(trained.values())
     is_known = head is None or 1 in heights or has_everyone
-    return History(heights, trained, totals, get_epsilon(genesis.params.privacy, updates) if is_known else None)
+    return History(
+        heights, tuple(headers), trained, totals, get_epsilon(genesis.params.privacy, updates) if is_known else None
+    )
 
 
 def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Reconfigurations) -> dict[str, Any]:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import ChainReader
+from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, VerificationError
+from flobc.protocol.releases import RELEASES
 from flobc.protocol.roles.light_client import require_certified
 from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
-from flobc.study_proof.proof import StartedStudy, validate_configuration
+from flobc.study_proof.documents import decode_document, encode_document
+from flobc.study_proof.proof import StartedStudy, StudyProof, validate_configuration
+from flobc.version import __version__
 
 
 def find_study(reader: ChainReader, federation_id: bytes | None = None) -> StartedStudy | None:
@@ -43,3 +48,30 @@ def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotatio
     if (study := find_study(reader)) is not None:
         return build_annotations(study)
     return NO_ANNOTATIONS if path is None else find_annotations(path)
+
+
+def is_as_written(content: bytes, expected: bytes) -> bool:
+    """Return whether a JSON file has the ``expected`` bytes, apart from naming another known release as its writer.
+
+    Signatures cover values. Any other text, such as one with a repeated key, could show a reader other values.
+    """
+    data = json.loads(expected)
+    texts = (json.dumps(data | {"release": release}, indent=2) for release in {*RELEASES, __version__})
+    return any(content == f"{text}\n".encode() for text in texts)
+
+
+def list_proven(content: bytes) -> list[str]:
+    """Return the name ``study.json`` if this valid proof has no byte that its signatures leave open (CHAIN-41)."""
+    return [STUDY] if is_as_written(content, encode_document(decode_document(StudyProof, content, STUDY))) else []
+
+
+def require_version(study: StartedStudy, expected: bytes | None) -> None:
+    """Check that a study was proposed in this version of its federation (STUDY-26). **Raises** VerificationError."""
+    actual = study.proposed.proposal.version
+    if expected not in (None, actual):
+        raise VerificationError(
+            0,
+            "STUDY-26",
+            f"the study is of another version of its federation, {actual.hex()}, so former members could have made "
+            f"it; ask a present member whether it knows the study {study.proposed.id.hex()}.",
+        )

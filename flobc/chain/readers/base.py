@@ -6,7 +6,7 @@ import itertools
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -132,6 +132,14 @@ class ChainReader(ABC):
         Values that are not finite are left out.
         """
         return {}
+
+    def list_files(self) -> Iterable[str]:
+        """Return the paths of all files at this location, if it has the layout of an export (CHAIN-41)."""
+        return ()
+
+    def has_other_bytes(self) -> bool:
+        """Return whether this location is one file, which may hold more than its entries."""
+        return False
 
     @cached_property
     def study_proof(self) -> bytes | None:

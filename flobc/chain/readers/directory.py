@@ -13,6 +13,7 @@ from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
 from flobc.chain.genesis_file import load_genesis_file
+from flobc.chain.inventory import list_files
 from flobc.chain.readers.base import STUDY, ChainReader
 from flobc.chain.run_directory import (
     is_run_directory,
@@ -105,6 +106,10 @@ class DirectoryReader(ChainReader):
         """The encoded proof of the chain's study, or None."""
         with self._damage_named():
             return read_regular(self._root / STUDY, MAX_STUDY_BYTES)
+
+    def list_files(self) -> Iterator[str]:
+        """Yield the paths of all files in the directory."""
+        return list_files(self._root)
 
     def _open_again(self) -> ChainReader:
         return DirectoryReader(self._root)

@@ -6,7 +6,7 @@
     genesis         block 0                                    payloads/       payloads of decided updates
     log             every consensus record, framed as on disk  models/         first, best and last model; moments
     tests.json      test results by height                     checkpoint      where the log begins, if not at block 1
-    end             in parts of an archive: the checkpoint at which the next part begins
+    log.end         in parts of an archive: the checkpoint at which the next part begins
     best            if the best model is older than the blocks: its two headers; the model is in models/
     study.json      only for a study's chain: the proof of who consented
     secrets.json    only if the receiver may read encrypted updates: the secret of each update
@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import struct
 import zipfile
 from collections.abc import Callable, Iterator
@@ -66,6 +67,13 @@ TESTS = "tests.json"
 SECRETS = "secrets.json"
 END = "log.end"
 """Its name makes it follow the log, because the last checkpoint is known only when the log was read."""
+
+# Sizes from PKWARE's APPNOTE, sections 4.3.7 to 4.3.16. Each of our local headers has a Zip64 field of 20 bytes.
+_LOCAL_HEADER_BYTES = 30 + 20
+_INDEX_HEADER_BYTES = 46
+_END_BYTES = 22
+_ZIP64_END_BYTES = 56 + 20
+_ZIP64_LIMIT = 2**31 - 1
 
 # zipfile raises these errors if a zip file is damaged
 _ZIP_ERRORS = (zipfile.BadZipFile, OSError, EOFError, RuntimeError, ValueError, struct.error)
@@ -243,6 +251,27 @@ class ExportReader(ChainReader):
     def study_proof(self) -> bytes | None:
         """The encoded proof of the chain's study, or None."""
         return self._read(STUDY)
+
+    def list_files(self) -> frozenset[str]:
+        """Return the names of all entries."""
+        return self._names
+
+    def has_other_bytes(self) -> bool:
+        """Return whether the file has other room before, between or after its entries than FLoBC's own files have."""
+        offset = 0
+        index_bytes = _END_BYTES
+        for entry in self._zip.infolist():
+            if entry.header_offset != offset:
+                return True
+            name_bytes = len(entry.filename.encode())
+            offset += _LOCAL_HEADER_BYTES + name_bytes + entry.file_size
+            # The index has a field of 4 bytes and these numbers of 8 bytes, if any is too large for its usual place.
+            large = sum(each > _ZIP64_LIMIT for each in (entry.header_offset, entry.file_size, entry.compress_size))
+            index_bytes += _INDEX_HEADER_BYTES + name_bytes + (4 + 8 * large if large else 0)
+        if offset > _ZIP64_LIMIT or len(self._names) >= 2**16:
+            index_bytes += _ZIP64_END_BYTES
+        size_bytes = Path(self.name).stat().st_size if self._file is None else self._file.seek(0, os.SEEK_END)
+        return size_bytes != offset + index_bytes
 
     def _open_again(self) -> ChainReader:
         return ExportReader(self.name, self._open_file, reads_earlier=self._reads_earlier)

@@ -169,6 +169,7 @@ def _print_federation(
         "name": current.name,
         "id": known.id.hex(),
         "version": len(known.versions),
+        "version_digest": compute_digest(current).hex(),
         "kafka": current.kafka,
         "members": [
             {"name": card.name, "key": card.key.hex(), "address": card.address or None, "datasets": list(card.sizes)}
@@ -178,7 +179,7 @@ def _print_federation(
         "presence": {name: asdict(member) for name, member in members.items()},
         "changes": changes,
     }
-    fields = [(name, data[name]) for name in ("name", "id", "version", "kafka")]
+    fields = [(name.replace("_", " "), data[name]) for name in ("name", "id", "version", "version_digest", "kafka")]
     fields += _show_sizes(current)
     for name, member in members.items():
         fields.append(

@@ -114,7 +114,16 @@ def export(
         manifest = export_model(reader, out, height, force=force, task=task)
     else:
         task, splits = load_task_and_data(reader.genesis, location.path, console, with_test=True)
-        manifest = export_folder(reader, out, height, task, key=sign, splits=splits, sites=load_sites(location.path))
+        manifest = export_folder(
+            reader,
+            out,
+            height,
+            task,
+            key=sign,
+            splits=splits,
+            sites=load_sites(location.path),
+            study_folder=location.find_study_folder(),
+        )
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)

@@ -337,6 +337,8 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
             if is_series:
                 write_results(results, root)
     for view in views:
+        for sentence in view.ignored:  # only this site's word, so the folder does not have it
+            console.warn(sentence)
         if offline := overview.describe_offline(view):
             console.warn(offline)
         if len(view.awaited) > len(overview.list_offline(view.awaited)):

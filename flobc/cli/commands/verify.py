@@ -6,22 +6,25 @@ The modules of studies load pydantic and X.509, so they are imported only for a 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import describe_site_table
-from flobc.analysis.site_table import SiteTable, SiteTotals
+from flobc.analysis.site_table import SiteTotals
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.block_checks import damage_breaks
 from flobc.chain.locations import open_segments
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
-from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
-from flobc.chain.verify_segments import verify_segments
+from flobc.chain.readers.base import STUDY
+from flobc.chain.run_directory import SITE_NODES
+from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete, require_head
+from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
-from flobc.cli.click_extensions import argument, command, flag, option
+from flobc.cli.click_extensions import argument, bundle, command, flag, option
+from flobc.cli.inventory_report import show_verdict
 from flobc.cli.model_report import (
     describe_model_report,
     describe_study,
@@ -42,21 +45,63 @@ if TYPE_CHECKING:
     from flobc.study_proof.proof import StartedStudy
 
 
+@dataclasses.dataclass(frozen=True)
+class Pins:
+    """The digests that an auditor has from a trusted source, as far as they were given."""
+
+    chain_id: bytes | None
+    head: bytes | None
+    federation: bytes | None
+    federation_version: bytes | None
+
+    def require_version(self, study: StartedStudy | None) -> None:
+        """Check ``--federation-version``. **Raises** VerificationError."""
+        if self.federation_version is None:
+            return
+        if study is None:
+            raise VerificationError(0, "STUDY-26", "there is no study.json, so nothing ties this to a federation.")
+        from flobc.study_proof.stored_study import require_version  # noqa: PLC0415
+
+        require_version(study, self.federation_version)
+
+    def list_warnings(self, study: StartedStudy | None) -> list[str]:
+        """Return a warning if nothing was pinned."""
+        if any(dataclasses.astuple(self)):
+            return []
+        what, flag_name = ("chain", "--chain-id") if study is None else ("federation", "--federation")
+        return [f"Anyone can make a {what}; get its id from a member, and give it with {flag_name}."]
+
+    def list_limits(self, study: StartedStudy | None, *, has_blocks: bool) -> list[str]:
+        """Return what an id alone does not prove, and the option that proves it (CHAIN-42, STUDY-26)."""
+        limits = []
+        if has_blocks and self.head is None:
+            limits.append("an id alone also fits an old copy, or blocks by former validators; pin a recent --head")
+        if study is not None and self.federation_version is None:
+            limits.append("a federation's id also fits a study by former members; pin the --federation-version")
+        return limits
+
+
 @command(example="verify chain --full")
 @chain_argument
 @argument("more", ANY_PATH, nargs=-1)
 @flag("--full", "also recompute each model from its updates")
 @reader_options
-@chain_id_option
-@option("--federation", digest("FEDERATION"), "the id of a study's expected federation; get it from a member")
+@bundle(
+    "pins",
+    Pins,
+    ("chain_id", "head", "federation", "federation_version"),
+    chain_id_option,
+    option("--head", digest(), "a recent block that the chain must have; flobc status at a member shows its digest"),
+    option("--federation", digest("FEDERATION"), "the id of a study's expected federation; get it from a member"),
+    option("--federation-version", digest(), "the version that the study must have; see flobc federation show"),
+)
 def verify(
     location: ChainLocation,
     more: tuple[str, ...],
     full: bool,
     key_file: Path | None,
     secrets: Path | None,
-    chain_id: bytes | None,
-    federation: bytes | None,
+    pins: Pins,
     console: Console,
 ) -> None:
     """Verify a chain from its genesis to its head, an exported model, or a study's results.
@@ -70,58 +115,70 @@ def verify(
         _require_alone(locations)
         if full or key_file or secrets:
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
-        _verify_folder(folders[0], chain_id, federation, console)
+        _verify_folder(folders[0], pins, console)
         return
     if folders := [each.path for each in locations if each.path is not None and is_study_folder(each.path)]:
         _require_alone(locations)
         if key_file or secrets:
             raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
-        _verify_study_folder(folders[0], chain_id, federation, console, full=full)
+        _verify_study_folder(folders[0], pins, console, full=full)
         return
     reader, segments = open_segments([*map(_get_source, locations)], lambda: tls, key_file, secrets)
+    _verify_chain(reader, segments, locations[0].path, pins, console, full=full)
+
+
+def _verify_chain(
+    reader: ChainReader, segments: Sequence[Segment], path: Path | None, pins: Pins, console: Console, *, full: bool
+) -> None:
     with _answering_failure(console):
-        require_chain_id(reader.genesis, chain_id)
+        require_chain_id(reader.genesis, pins.chain_id)
         with damage_breaks(0, "STUDY-11"):
-            study = _find_study(reader, federation)
-        sites = _list_sites(study, locations[0].path)
+            study = _find_study(reader, pins.federation)
+        pins.require_version(study)
+        sites = _list_sites(study, path)
         totals = SiteTotals()
         table = None
 
-        def check(segment: ChainReader) -> None:
+        def check(segment: ChainReader) -> list[str]:
             nonlocal table
-            _require_consented(study, segment)
+            proven = _check_study(study, segment)
             if sites and segment.height > totals.height:
                 totals.catch_up(segment, segment.height)
                 params = segment.light_client.get_configuration(segment.height).params
                 table = totals.build_table(params, sites, segment.genesis.metric_name)
+            return proven
 
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
-            report = verify_segments(segments, full=full, progress=progress, check=check)
+            report = verify_segments(segments, full=full, progress=progress, check=check, head=pins.head)
         for warning in report.warnings:
             console.warn(warning)
         _require_complete(report, study)
-    if study is not None and chain_id is None and federation is None:
-        console.warn(_ask_for_id("federation", "--federation"))
-    _print_report(report, study, table, console, full=full)
+    data = _describe_report(report) | {"site_table": describe_site_table(table)}
+    root = "" if path is None else f"{path if path.is_dir() else path.parent}/"
+    shown = [
+        *show_verdict("a chain, not an exported model or results", report.files, root),
+        *show_report(report, full=full),
+    ]
+    if study is not None:
+        data["study"] = describe_study(study, {})
+        shown += show_study(study, {})
+        for warning in pins.list_warnings(study):
+            console.warn(warning)
+    elif table is not None:
+        shown.append(("names of sites", f"from {SITE_NODES}, which is not signed"))
+    _answer(console, data, shown, pins.list_limits(study, has_blocks=True))
+    if not console.json:
+        print_site_table(table)
+
+
+def _answer(console: Console, data: Mapping[str, object], shown: Fields, limits: Sequence[str]) -> None:
+    console.answer({**data, "not_pinned": limits}, [*shown, *(("not pinned", limit) for limit in limits)])
 
 
 def _require_alone(locations: Sequence[ChainLocation]) -> None:
     if len(locations) > 1:
         raise UsageError("The folder of a model or study is not part of a chain; verify it alone, without --release.")
-
-
-def _print_report(
-    report: VerifyReport, study: StartedStudy | None, table: SiteTable | None, console: Console, *, full: bool
-) -> None:
-    data = _describe_report(report)
-    shown = list(show_report(report, full=full))
-    if study is not None:
-        data["study"] = describe_study(study)
-        shown += show_study(study)
-    console.answer({**data, "site_table": describe_site_table(table)}, shown)
-    if not console.json:
-        print_site_table(table)
 
 
 def _read_tls(locations: Sequence[ChainLocation]) -> TlsSettings | None:
@@ -135,7 +192,7 @@ def _get_source(location: ChainLocation) -> str | Callable[[], ChainReader]:
 
 def _describe_report(report: VerifyReport) -> dict[str, object]:
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
-    return {"verified": True, **data, "complete": report.complete}
+    return {"verified": True, "kind": "chain", **data, "complete": report.complete}
 
 
 def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
@@ -165,11 +222,15 @@ def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy |
     return find_study(reader, federation)
 
 
-def _require_consented(study: StartedStudy | None, reader: ChainReader) -> None:
-    if study is not None:
-        from flobc.study_proof.stored_study import require_consented  # noqa: PLC0415
+def _check_study(study: StartedStudy | None, reader: ChainReader) -> list[str]:
+    """Check a part of a study's chain against the consents, and return the files that this proves."""
+    if study is None:
+        return []
+    from flobc.study_proof.stored_study import find_study, list_proven, require_consented  # noqa: PLC0415
 
-        require_consented(study, reader)
+    require_consented(study, reader)
+    with damage_breaks(0, "STUDY-11"):
+        return list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else []
 
 
 def _advise_recomputing(study: StartedStudy) -> str:
@@ -178,47 +239,46 @@ def _advise_recomputing(study: StartedStudy) -> str:
     return advise_recomputing(study.proposed.proposal)
 
 
-def _ask_for_id(what: str, flag_name: str) -> str:
-    return f"Anyone can make a {what}; get its id from a member, and give it with {flag_name}."
-
-
-def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console) -> None:
+def _verify_folder(folder: Path, pins: Pins, console: Console) -> None:
     from flobc.model_export.proof import verify_model  # noqa: PLC0415
 
     with _answering_failure(console):
-        report = verify_model(folder, chain_id, federation)
-    warnings = list(list_model_warnings(report))
-    if chain_id is None and federation is None:
-        what, flag_name = ("chain", "--chain-id") if report.study is None else ("federation", "--federation")
-        warnings.append(_ask_for_id(what, flag_name))
+        report = verify_model(folder, pins.chain_id, pins.federation)
+        require_head((*report.history.headers, *filter(None, [report.head])), pins.head)
+        pins.require_version(report.study)
+    warnings = [*list_model_warnings(report), *pins.list_warnings(report.study)]
     for warning in warnings:
         console.warn(warning)
-    console.answer({**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)))
+    limits = pins.list_limits(report.study, has_blocks=report.height > 0)
+    _answer(console, {**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)), limits)
     if not console.json:
         print_site_table(report.site_table)
 
 
-def _verify_study_folder(
-    folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console, *, full: bool
-) -> None:
+def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bool) -> None:
     from flobc.cli.export_report import describe_export, list_export_warnings, show_export  # noqa: PLC0415
     from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
+    if pins.head is not None and not (folder / STUDY).exists():
+        raise UsageError(
+            f"--head pins one chain, but {folder} has no {STUDY}; for a series, verify each of its studies."
+        )
     with _answering_failure(console):
-        report = verify_export(folder, federation)
+        report = verify_export(folder, pins.federation)
         for delivery in report.deliveries:
-            require_chain_id(delivery.outcome.study.genesis, chain_id)
+            require_chain_id(delivery.outcome.study.genesis, pins.chain_id)
+            pins.require_version(delivery.outcome.study)
+        require_head(report.headers, pins.head)
         if report.incomplete:
             raise report.incomplete
     study = report.deliveries[0].outcome.study
     if full and study.proposed.proposal.rounds:
         raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")
-    warnings = list(list_export_warnings(report))
-    if chain_id is None and federation is None:
-        warnings.append(_ask_for_id("federation", "--federation"))
+    warnings = [*list_export_warnings(report), *pins.list_warnings(study)]
     for warning in warnings:
         console.warn(warning)
-    console.answer({**describe_export(report), "warnings": warnings}, tuple(show_export(report)))
+    limits = pins.list_limits(study, has_blocks=bool(report.headers))
+    _answer(console, {**describe_export(report), "warnings": warnings}, tuple(show_export(report)), limits)
 
 
 @contextmanager
@@ -250,7 +310,6 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
     if report.forgotten:
         models += f"; not {count_blocks(report.forgotten)}, because updates were forgotten on request"
     return (
-        ("verified", "yes"),
         ("chain", report.chain.hex()),
         ("height", report.height),
         ("head", report.head.hex()),

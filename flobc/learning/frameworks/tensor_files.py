@@ -32,6 +32,7 @@ _LOADABLE = re.compile(
     r"(?is).*\.(safetensors|bin|pth?|ckpt|pkl|npz|h5|msgpack|gguf|onnx|tflite|jinja)|(.*/)?(additional_)?chat_template.*"
 )
 """Weights of any usual format, and chat templates."""
+_TENSOR_FIELDS = ("dtype", "shape", "data_offsets")
 _PIECE_BYTES = 1 << 20
 _WRAPPERS = {"base_layer", "default", "modules_to_save", "original_module", "timm_model"}
 """Parts that peft and transformers add to names in memory, and leave out in files."""
@@ -92,6 +93,17 @@ def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorRepo
     used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
     absent = tuple(name for name in used if name not in anywhere and not name.startswith(FILE_PREFIX))
     return TensorReport(checked, tuple(sorted(by_value)), absent)
+
+
+def has_plain_header(path: Path) -> bool:
+    """Return whether a valid safetensors file has no text but the names, types and places of its tensors."""
+    with path.open("rb") as stream:
+        text = stream.read(int.from_bytes(stream.read(8), "little"))
+    plain = {
+        name: {"format": "pt"} if name == "__metadata__" else {key: item[key] for key in _TENSOR_FIELDS}
+        for name, item in json.loads(text).items()
+    }
+    return text.rstrip(b" ") == json.dumps(plain, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 def _require_no_other_files(folder: Path, spec: ModelSpec) -> None:

@@ -12,6 +12,10 @@ from flobc.errors import DataError
 from flobc.studies.results.figures import parse_figures
 from flobc.study_proof.documents import require, validate_text
 from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
+from flobc.study_proof.record_files import (
+    read_signer,
+    read_statuses,
+)
 from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
 
 ReportDefect = Literal["forged", "malformed", "late", "of another model", "from a site without a part"]
@@ -108,21 +112,15 @@ def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Out
     members = {card.name for card in proposed.version.cards}
     require({item.site for item in proof.ignored} <= {*members, STRANGER}, "an ignored report names no member")
     reports = {}
-    statuses = {}
     stop = None
     for record in proof.records:
-        name = proposed.version.get_card(record.site).name
-        what = f"the {record.kind.lower()} of {name}"
-        require(verify_record(record, study.start.federation), f"{what} is not the signed one")
-        require(record.study == proposed.id, f"{what} is of another study")
+        name = read_signer(study, record)
         if record.kind == Report.__name__:
             reports[name] = read_report(study, record)
         elif record.kind == Stop.__name__:
             require(name == proposed.proposer, "only its proposer can stop a study")
             stop = decode_body(Stop, record)
-            validate_text(what, stop.reason)
+            validate_text(f"the stop of {name}", stop.reason)
         else:
-            statuses[name] = decode_body(Status, record)
-            validate_text(what, statuses[name].reason)
-            require(statuses[name].state != "running", f"{what} is not final")
-    return Outcome(study, reports, statuses, stop, proof.ignored)
+            require(record.kind == Status.__name__, "another record stands in the place of a status")
+    return Outcome(study, reports, read_statuses(study, proof.records), stop, proof.ignored)

@@ -6,16 +6,15 @@ leaves that it lacks.
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import fields
 from pathlib import Path
 from typing import Any, Literal
 
 from pydantic import BaseModel, Field, ValidationError
 
+from flobc.study_proof.record_files import describe_body
 from flobc.study_proof.records import BoardRecord, Consent, Proposal, Report, Start, Status, Stop, decode_body
 
 AUDIT_LOG = "audit.jsonl"
@@ -98,11 +97,3 @@ def describe_proposal(proposal: Proposal) -> dict[str, Any]:
         "files": {name: content.decode() for name, content in proposal.files.items()},
         "bytes_of_weights": len(proposal.start.vector) if proposal.start else 0,
     }
-
-
-def describe_body(body: Report | Status | Stop) -> dict[str, Any]:
-    """Return a record's body as JSON data."""
-    data = {item.name: getattr(body, item.name) for item in fields(body)}
-    if isinstance(body, Report):
-        data["figures"] = json.loads(body.figures) if body.figures else None
-    return {name: value.hex() if isinstance(value, bytes) else value for name, value in data.items()}

@@ -2,32 +2,43 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.block_checks import require_blocks
+from flobc.chain.inventory import Inventory
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
-from flobc.chain.verification import require_chain_id, verify_chain
+from flobc.chain.verification import build_chain_inventory, require_chain_id, verify_chain
 from flobc.errors import DataError, IncompleteError
 from flobc.model_export.folder import CHAIN
 from flobc.model_export.proof import verify_model
+from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.versions import is_current
 from flobc.studies.site.directory import MODEL
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.proof import StartedStudy
+from flobc.study_proof.records import Status
+from flobc.study_proof.stored_study import find_study, list_proven, require_consented
 
 
 @dataclass(frozen=True)
 class VerifiedResult:
-    """The digest of a study's model. ``incomplete`` says why its files could not be compared with it."""
+    """The digest of a study's model. ``incomplete`` says why its files could not be compared with it.
+
+    ``headers`` has the digests of the chain's headers, oldest first. ``statuses`` are those in the model's folder.
+    """
 
     model: bytes
     incomplete: IncompleteError | None
+    headers: tuple[bytes, ...] = ()
+    statuses: Mapping[str, Status] = field(default_factory=dict)
+    files: Inventory = field(default_factory=Inventory)
 
 
 def open_result_chain(path: Path) -> closing[ChainReader]:
@@ -45,20 +56,33 @@ def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
     """Verify a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
     chain = get_chain_id(study.genesis)
     incomplete = None
+    report = None
     try:
-        height = verify_model(folder / MODEL, chain, study.start.federation).height
+        report = verify_model(folder / MODEL, chain, study.start.federation)
+        height = report.height
     except IncompleteError as error:  # all else holds, but a library has converted the tensors
         incomplete = error
         height = error.height
     with open_result_chain(folder / CHAIN) as reader:
         require_chain_id(reader.genesis, chain)
+        is_replayed = False
         if is_current(study.genesis.version):
-            verify_chain(reader, full=False)
-        else:
-            require_blocks(reader)
+            is_replayed = verify_chain(reader, full=False).complete
+            require_consented(study, reader)
         if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
             raise DataError("The study's chain does not have exactly its rounds.")
+        headers = require_blocks(reader)
         if height != (best := choose_height(reader)):
             raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
-        model = reader.require_block(height).header.model if height else study.genesis.initial_model
-    return VerifiedResult(model, incomplete)
+        vectors = (study.genesis.initial_model, *(digest for header in headers for digest in header.vectors))
+        proven = list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else ()
+        files = build_chain_inventory(reader, vectors, proven, is_replayed=is_replayed)
+    model = headers[height - 1].model if height else study.genesis.initial_model
+    digests = tuple(map(compute_header_digest, headers))
+    if report is None:
+        return VerifiedResult(model, incomplete, digests)
+    if height and report.head != digests[height - 1]:
+        raise DataError(f"The study's model and its chain have different blocks at height {height}.")
+    return VerifiedResult(
+        model, None, digests, report.statuses, Inventory().join(report.files, MODEL).join(files, CHAIN)
+    )

@@ -26,6 +26,9 @@ from flobc.studies.rules.reports import IgnoredReport, Outcome, find_reported_mo
 from flobc.studies.site.delivered_files import open_result_chain
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import require
+from flobc.study_proof.record_files import (
+    describe_end,
+)
 from flobc.study_proof.records import Gap, Proposal
 
 _GAPS: dict[Gap, str] = {
@@ -39,12 +42,6 @@ _SCALING = (
     "these are rounded figures of all its included rows, also those for validation and test."
 )
 _EARLIER_SCALING = "All sites used the earlier model's means and standard deviations, from the proposal's schema."
-_ENDS = {
-    "declined": "declined",
-    "withdrawn": "withdrew",
-    "failed": "failed",
-    "finished": "finished, but these results lack its report",
-}
 
 
 @dataclass(frozen=True)
@@ -80,9 +77,10 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
 
 
 def _ignore_others(outcome: Outcome, model: bytes | None) -> Outcome:
+    """Keep the reports of ``model``. What a reader of the board has ignored is not signed, so no page shows it."""
     reports = {name: report for name, report in outcome.reports.items() if report.model == model}
     others = {IgnoredReport(name, "of another model") for name in outcome.reports if name not in reports}
-    return replace(outcome, reports=reports, ignored=tuple(sorted({*outcome.ignored, *others})))
+    return replace(outcome, reports=reports, ignored=tuple(sorted(others)))
 
 
 def build_results(delivery: Delivery) -> Results:
@@ -149,12 +147,12 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
 def describe_absence(outcome: Outcome, name: str) -> str:
     """Return why an invited site has no report."""
     status = outcome.statuses.get(name)
-    has_left = status is not None and status.state != "finished"  # this is signed, but the ignored reports are not
+    has_left = status is not None and status.state != "finished"
     if not has_left and IgnoredReport(name, "of another model") in outcome.ignored:
         return "reported on another model"
     if status is None:
-        return "has not reported" if name in outcome.study.consents else "took no part"
-    return ": ".join(filter(None, (_ENDS[status.state], status.reason)))
+        return "has no report in these results" if name in outcome.study.consents else "took no part"
+    return describe_end(status) if has_left else "finished, but these results lack its report"
 
 
 def _describe_site(delivery: Delivery, name: str) -> SiteResult:
@@ -165,6 +163,8 @@ def _describe_site(delivery: Delivery, name: str) -> SiteResult:
     if report is None:
         is_external = name not in proposed.proposal.trainers
         return SiteResult(name, None, describe_absence(outcome, name), is_external=is_external, remarks=remarks)
+    if (status := outcome.statuses.get(name)) and status.state != "finished":
+        remarks = (*remarks, describe_end(status))
     return SiteResult(
         name=name,
         figures=parse_figures(report.figures) if report.figures else None,

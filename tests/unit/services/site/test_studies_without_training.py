@@ -155,7 +155,7 @@ def test_an_export_does_not_wait_for_an_offline_site(sites, capsys):
     )
     assert "relapse lacks west, which is offline" in capsys.readouterr().err
     gaps = {site.name: site.gap for site in verify_export(sites.folder / "out").results.sites if site.gap}
-    assert gaps == {"west": "has not reported"}
+    assert gaps == {"west": "has no report in these results"}
 
 
 def test_a_validation_has_the_auc_of_the_exported_weights_on_all_rows(finished, earlier):
@@ -325,7 +325,7 @@ def test_a_site_that_is_killed_while_it_measures_leaves_a_gap_and_resumes(sites)
     assert "only its proposer" in sites["east"].ask(StartNow(digest))
     assert sites["north"].ask(StartNow(digest)) == ""
     gaps = {site.name: site.gap for site in verify_export(export(sites)).results.sites if site.figures is None}
-    assert gaps == {"south": "has not reported", "west": "took no part"}
+    assert gaps == {"south": "has no report in these results", "west": "took no part"}
     assert south.runner.jobs
     south.start()
     south.runner.check = PASSED

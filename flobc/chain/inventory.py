@@ -1,0 +1,75 @@
+"""Account for every file that a verifier was given (CHAIN-41).
+
+**Theory of operation.** A verifier lists all files first, and then removes those that a check has proven. It names the
+rest. So a file that no check knows is named, whatever it is called and whichever kind of folder it is in.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from flobc.errors import DataError
+
+MISSING = "missing"
+
+
+@dataclass(frozen=True)
+class Inventory:
+    """What a verification says about files.
+
+    Attributes:
+        proven: The number of files whose whole content is proven.
+        unchecked: All other files by path. The value says which part is not proven, or is empty for the whole file.
+            An entry of a zip file has the path ``FILE/ENTRY``.
+    """
+
+    proven: int = 0
+    unchecked: Mapping[str, str] = field(default_factory=dict)
+
+    def join(self, other: Inventory, folder: str = "") -> Inventory:
+        """Return these files with the ``other`` ones, whose paths start at ``folder``."""
+        moved = {"/".join(filter(None, (folder, name))): part for name, part in other.unchecked.items()}
+        return Inventory(self.proven + other.proven, {**self.unchecked, **moved})
+
+
+def build_inventory(present: Iterable[str], proven: Collection[str], parts: Mapping[str, str] = {}) -> Inventory:
+    """Return the inventory of the ``present`` files. ``parts`` says what is not proven of some files.
+
+    >>> build_inventory(["genesis", "log", "notes"], {"genesis", "log"}, {"log": "its end"})
+    Inventory(proven=1, unchecked={'log': 'its end', 'notes': ''})
+    """
+    names = set(present)
+    unchecked = dict.fromkeys(names.difference(proven), "") | dict(parts)
+    return Inventory(len(names - unchecked.keys()), dict(sorted(unchecked.items())))
+
+
+def list_files(folder: Path) -> Iterator[str]:
+    """Yield the path of everything below a folder but its readable folders. No link is followed."""
+    waiting = [""]
+    while waiting:
+        prefix = waiting.pop()
+        try:
+            entries = list(os.scandir(folder / prefix))
+        except OSError:  # it may hold anything, so it is named itself
+            yield prefix or "./"
+            continue
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                waiting.append(f"{prefix}{entry.name}/")
+            else:
+                yield f"{prefix}{entry.name}"
+
+
+def require_regular_files(folder: Path) -> None:
+    """Check that a folder has no link, which leads to other files, and no pipe, which blocks. **Raises** DataError.
+
+    Hidden files at the root are exempt. They belong to tools such as Git, and no check opens them.
+    """
+    for name in sorted(name for name in list_files(folder) if not name.startswith(".")):
+        if (folder / name).is_symlink():
+            raise DataError(f"{name!r} is a symbolic link, so verify and use a copy without links (cp -rL)")
+        if not (folder / name).is_file():
+            raise DataError(f"{name!r} is neither a regular file nor a readable folder")

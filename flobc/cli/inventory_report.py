@@ -1,0 +1,36 @@
+"""Tell an auditor which kind of folder was verified, and which of its files were not checked (CHAIN-41)."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+
+from flobc.chain.inventory import Inventory
+from flobc.text.formatting import show_count
+
+_SERIAL = re.compile(r"[0-9a-f]{8,}|(?<![^/])[0-9a-f]{2}(?=/)|[0-9]+")
+"""The parts of a path that only count files: digests, Git's folders for them, and numbers."""
+_LISTED = 2
+"""More files that differ only in such parts are shown as one pattern, because a run has thousands of payloads."""
+
+
+def show_verdict(kind: str, files: Inventory, root: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the first lines of a successful verification. Paths are shown without the prefix ``root``."""
+    yield "verified", "yes"
+    yield "checked as", f"{kind}; {show_count(files.proven, 'file')} proven" if files.proven else kind
+    groups: dict[tuple[str, str], list[str]] = defaultdict(list)
+    for path, part in files.unchecked.items():
+        name = path.removeprefix(root)
+        groups[_SERIAL.sub("*", name), part].append(name)
+    shown = []
+    for (pattern, part), names in groups.items():
+        texts = [f"{len(names)} files {_quote(pattern)}"] if len(names) > _LISTED else map(_quote, names)
+        shown += [f"{text} ({part})" if part else text for text in texts]
+    if shown:
+        yield "not checked", ", ".join(shown)
+
+
+def _quote(name: str) -> str:
+    """A forger chooses the names of files, which must not read like our own words."""
+    return name if re.fullmatch(r"[\w./*:-]+", name, re.ASCII) else ascii(name)

@@ -1,0 +1,116 @@
+"""Signed reports, statuses and stops as readable files, in the folder of a study or of its model (STUDY-25)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import fields
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.inventory import MISSING
+from flobc.errors import DataError, LocalProtocolError
+from flobc.protocol.encoding import encode
+from flobc.study_proof.documents import decode_document, require, validate_text
+from flobc.study_proof.proof import StartedStudy
+from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
+
+FinalBody = Report | Status | Stop
+FOLDERS: dict[type[FinalBody], str] = {Report: "reports", Status: "statuses", Stop: "stop"}
+_ENDS = {"declined": "declined", "withdrawn": "withdrew", "failed": "failed", "finished": "finished"}
+
+
+def get_record_path(cls: type[FinalBody], site: str) -> str:
+    """Return where a folder has a site's record of this kind."""
+    return f"{FOLDERS[cls]}/{site}.json"
+
+
+def write_records(study: StartedStudy, records: Iterable[BoardRecord], folder: Path) -> None:
+    """Write a file for each checked record. **Raises** OSError."""
+    classes = {cls.__name__: cls for cls in FOLDERS}
+    for record in records:
+        cls = classes[record.kind]
+        path = folder / get_record_path(cls, study.proposed.version.get_card(record.site).name)
+        write_atomically(path, [_format_record(cls, record)], flush=False)
+
+
+def load_records(cls: type[FinalBody], study: StartedStudy, folder: Path) -> list[BoardRecord]:
+    """Return a folder's unchecked records of one kind. **Raises** DataError, OSError."""
+    return [_read_record(cls, path, study) for path in sorted((folder / FOLDERS[cls]).glob("[!.]*"))]
+
+
+def read_signer(study: StartedStudy, record: BoardRecord) -> str:
+    """Return the name of the member that signed a record for this study. **Raises** DataError if none did."""
+    name = study.proposed.version.get_card(record.site).name
+    what = f"the {record.kind.lower()} of {name}"
+    require(verify_record(record, study.start.federation), f"{what} is not the signed one")
+    require(record.study == study.proposed.id, f"{what} is of another study")
+    return name
+
+
+def read_statuses(study: StartedStudy, records: Iterable[BoardRecord]) -> dict[str, Status]:
+    """Return the final statuses among these records, by site. **Raises** DataError if one is invalid."""
+    statuses = {read_signer(study, each): decode_body(Status, each) for each in records if each.kind == Status.__name__}
+    for name, status in statuses.items():
+        validate_text(f"the status of {name}", status.reason)
+        require(status.state != "running", f"the status of {name} is not final")
+    return statuses
+
+
+def list_missing(cls: type[FinalBody], study: StartedStudy, signers: Iterable[str]) -> dict[str, str]:
+    """Return the files of an inventory for those sites of a study that are not among the ``signers``."""
+    return {get_record_path(cls, name): MISSING for name in study.consents.keys() - signers}
+
+
+def describe_end(status: Status) -> str:
+    """Return what a site did according to its final status, such as "withdrew: REASON"."""
+    return ": ".join(filter(None, (_ENDS[status.state], status.reason)))
+
+
+def list_ends(study: StartedStudy, statuses: Mapping[str, Status]) -> Iterator[tuple[str, str]]:
+    """Yield how the sites that consented have ended, as names and values for people.
+
+    Anyone can delete a withdrawal. So only a signed status shows that a site stayed.
+    """
+    known = {name: statuses[name] for name in study.consents if name in statuses}
+    if finished := [name for name, status in known.items() if status.state == "finished"]:
+        yield "finished", ", ".join(finished)
+    yield from (("left", f"{name} {describe_end(status)}") for name, status in known.items() if name not in finished)
+    if unknown := [name for name in study.consents if name not in known]:
+        yield "end unknown", f"{', '.join(unknown)}; there is no signed status here, so a withdrawal would not show"
+
+
+def describe_body(body: FinalBody) -> dict[str, Any]:
+    """Return a record's body as JSON data."""
+    data = {item.name: getattr(body, item.name) for item in fields(body)}
+    if isinstance(body, Report):
+        data["figures"] = json.loads(body.figures) if body.figures else None
+    return {name: value.hex() if isinstance(value, bytes) else value for name, value in data.items()}
+
+
+def _format_record(cls: type[FinalBody], record: BoardRecord) -> bytes:
+    data = {**describe_body(decode_body(cls, record)), "signature": record.signature.hex()}
+    return json.dumps(data, indent=1).encode() + b"\n"
+
+
+def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> BoardRecord:
+    """Return the unchecked record that a file shows. **Raises** DataError."""
+    source = f"{path.parent.name}/{path.name}"
+    card = next((card for card in study.proposed.version.cards if f"{card.name}.json" == path.name), None)
+    if card is None:
+        raise DataError(f"{source!r} belongs to no member")
+    content = path.read_bytes().replace(b"\r\n", b"\n")
+    try:
+        data: dict[str, Any] = json.loads(content)
+        signature = bytes.fromhex(data.pop("signature"))
+        if cls is Report:
+            data["figures"] = "" if data["figures"] is None else format_figures(data["figures"])
+        body = encode(decode_document(cls, json.dumps(data).encode(), source))
+        record = BoardRecord(study.start.federation, card.key, cls.__name__, body, signature)
+        encode(record)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, LocalProtocolError) as error:
+        raise DataError(f"{source} is damaged") from error
+    # Otherwise a reader could see other digits than the signed ones, as after a repeated key.
+    require(content == _format_record(cls, record), f"{source} is not the signed one")
+    return record
