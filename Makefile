@@ -26,7 +26,7 @@ ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
 LOCKS := $(patsubst %,requirements/%.txt,uv user lock torch)
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs site charts dashboards images kind-up up scale load down kind-down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -147,6 +147,9 @@ proto: $(READY) ## generate the gRPC code from proto/
 
 docs: $(READY) ## what docs show of the code: diagrams and tables
 	@$(BIN)/python -m tools.docs
+
+vectors: docs ## the layouts in spec/, and the vectors of masks, studies and the results page
+	@$(BIN)/python -m tests.vectors.make_studies
 
 site: $(READY) ## the documentation as a web site, in build/site
 	@$(BIN)/python -m tools.site

@@ -42,6 +42,14 @@ def rehearsals_in_process() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def temporary_state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """The developer's home does not remember the runs of tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
 def get_folder(item: pytest.Item) -> str:
     return item.nodeid.split("/")[1]
 

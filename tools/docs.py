@@ -2,7 +2,7 @@
 
 docs/reference/parameters.md lists the declared parameters. The diagram in docs/concepts/how-it-works.md shows the
 phases of a round, from the protocol's table of transitions. docs/operate/sizing.md shows what ``tools/sizing.py``
-computes. docs/reference/compatibility.md has the table of releases.
+computes. docs/reference/compatibility.md has the table of releases, and spec/LAYOUTS.md the fields of all messages.
 
 Usage: python -m tools.docs [--check]
 """
@@ -18,7 +18,7 @@ from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
 from flobc.protocol.parameter_fields import Condition
 from flobc.protocol.releases import RELEASES
 from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
-from tools import sizing
+from tools import layouts, sizing
 from tools.generated import ROOT, write_or_check
 
 PAGE = ROOT / "docs" / "reference" / "parameters.md"
@@ -136,6 +136,7 @@ def main(arguments: list[str]) -> int:
     """Write the pages. With ``--check``, compare them and return 1 if one differs."""
     fresh = {
         PAGE: build_page(PARAMETERS.values(), {name: list_preset_values(name) for name in PRESETS}),
+        ROOT / "spec" / "LAYOUTS.md": layouts.build_page(),
         SIZES: sizing.build_page(),
         ROUNDS: _DIAGRAM.sub(draw_phases(), ROUNDS.read_text(), count=1),
         COMPATIBILITY: _RELEASE_TABLE.sub(build_release_table(), COMPATIBILITY.read_text(), count=1),

@@ -36,6 +36,12 @@ system_option = partial(option, "--dir", DIR, "the directory of a system on this
 timeout_option = partial(option, "--timeout", SECONDS, "longest time to wait", "timeout_s")
 
 chain_id_option = option("--chain-id", digest(), "the expected chain id; get it from the chain's validators")
+task_option = option(
+    "--task",
+    text("a task", metavar="TASK"),
+    "the chain's task, to let its code run; not needed for your own runs",
+    "named",
+)
 data_dir_option = option("--data-dir", PATH, "directory of the data sets (also FLOBC_DATA_DIR)")
 force_option = flag("--force", "overwrite the file")
 range_options = stack(option("--from", HEIGHT, "first height", "first"), option("--to", HEIGHT, "last height", "last"))

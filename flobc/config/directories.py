@@ -17,6 +17,12 @@ def get_data_home() -> Path:
     return (Path(base) if Path(base).is_absolute() else Path.home() / ".local" / "share") / "flobc"
 
 
+def get_state_home() -> Path:
+    """Return the folder for FLoBC's state: ``$XDG_STATE_HOME/flobc`` or ``~/.local/state/flobc``."""
+    base = os.environ.get("XDG_STATE_HOME", "")
+    return (Path(base) if Path(base).is_absolute() else Path.home() / ".local" / "state") / "flobc"
+
+
 def get_data_directory() -> Path:
     """Return the directory of the data sets: ``FLOBC_DATA_DIR``, or by default ``~/.local/share/flobc/data``.
 

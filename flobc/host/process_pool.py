@@ -35,6 +35,7 @@ Process: TypeAlias = BaseProcess
 
 _EXIT_TIMEOUT_S = 5.0
 
+_SAFE_PATH = "PYTHONSAFEPATH"
 _starting = threading.Lock()
 _initializer_error: Exception | None = None
 """In a worker: why it could not start. Each of its jobs raises this error."""
@@ -172,9 +173,33 @@ def start_process(function: Callable[..., object], *arguments: object) -> Proces
 
 
 @contextmanager
+def _using_safe_path() -> Iterator[None]:
+    """Context manager: new interpreters do not search the working directory, which may be a received one (CHAIN-43).
+
+    A worker gets this process's ``sys.path`` only after its first imports.
+    """
+    os.environ[_SAFE_PATH] = os.environ.get(_SAFE_PATH) or __name__
+    try:
+        yield
+    finally:
+        _forget_safe_path()
+
+
+def _forget_safe_path() -> None:
+    """Remove our setting, but not the user's. Programs that a task starts may need their own folder."""
+    if os.environ.get(_SAFE_PATH) == __name__:
+        del os.environ[_SAFE_PATH]
+
+
+def _start_tracker() -> None:
+    with _starting, _using_safe_path():
+        resource_tracker.ensure_running()
+
+
+@contextmanager
 def _starting_worker() -> Iterator[None]:
     """Context manager: start a process that gets no Ctrl-C and does not run the script of this process."""
-    with _starting:
+    with _starting, _using_safe_path():
         script = sys.modules["__main__"]
         # multiprocessing has no option for this: it lets each new process run the file of the module ``__main__``.
         stand_in = ModuleType("__main__")
@@ -198,7 +223,7 @@ def _starting_worker() -> Iterator[None]:
 class _SpawnedProcess(SpawnProcess):
     def start(self) -> None:
         # Starting the tracker unblocks Ctrl-C, so it must not be left to the start of the process.
-        resource_tracker.ensure_running()
+        _start_tracker()
         with _starting_worker():
             super().start()
 
@@ -223,6 +248,8 @@ class _RecordingContext:
         self._context = multiprocessing.get_context(start_method)
         self._process_class = _PROCESS_CLASSES[start_method]
         self.processes: list[BaseProcess] = []
+        if start_method != "fork":
+            _start_tracker()  # before a queue does
         if preload:
             self._context.set_forkserver_preload(list(preload))
 
@@ -242,12 +269,14 @@ def _ignore_interrupts() -> None:
 
 def _run_alone(function: Callable[..., object], arguments: tuple[Any, ...]) -> None:
     _ignore_interrupts()
+    _forget_safe_path()
     function(*arguments)
 
 
 def _initialize_worker(initializer: Callable[..., object] | None, arguments: tuple[Any, ...]) -> None:
     global _initializer_error  # noqa: PLW0603 - the state of this worker
     _ignore_interrupts()
+    _forget_safe_path()
     threading.Thread(target=_exit_with_parent, name="flobc-parent", daemon=True).start()
     # A task's own processes must start as in its script. Spawned workers of a DataLoader would need a dataset that can
     # be pickled, and import torch for each pass.

@@ -24,6 +24,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from flobc.chain.named_code import allow_stored_code
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_no_simulation
 from flobc.chain.seeded_keys import derive_operator
 from flobc.config.directories import get_data_directory
@@ -50,7 +51,7 @@ from flobc.learning.task_api.train_settings import (
 )
 from flobc.learning.task_api.unread_settings import list_model_settings
 from flobc.learning.tasks import get_task
-from flobc.learning.user_code.plugins import load_own_rules, pin_rule
+from flobc.learning.user_code.plugins import pin_rule
 from flobc.learning.user_code.task_code import validate_same_code, warn_of_other_versions
 from flobc.preparation import privacy_defaults
 from flobc.preparation.presets import ADAM_LEARNING_RATE, ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
@@ -129,7 +130,7 @@ def resolve(
         if in_force is not None:
             stored = _apply_configuration(stored, genesis.params, in_force)
         values = _continue(stored, asked, task, directory, purpose)
-        load_own_rules(genesis.params)
+        allow_stored_code(directory, asked.get("task"), asked.get("attack", ()), is_object=task is not None)
         if task is None:
             validate_same_code(stored.task, genesis.code)
             task = _load_task(stored.task)

@@ -137,7 +137,9 @@ def trained(project: Project) -> Project:
     report("helm install", f"{time.monotonic() - start_s:.0f} s")
     start_s = time.monotonic()
     wanted = ("--height", str(ROUNDS), "--wait", "--timeout", f"{PATIENCE_S:.0f}")
-    done = project.flobc("model", "export", "--release", "lab", "-n", NAMESPACE, *wanted, "--out", "model")
+    done = project.flobc(
+        "model", "export", "--release", "lab", "-n", NAMESPACE, *wanted, "--task", "task.py", "--out", "model"
+    )
     assert done.returncode == 0, f"{done.stderr}\n{release.describe()}"
     assert "warning" not in done.stderr
     report(f"flobc model export, with the wait for block {ROUNDS}", f"{time.monotonic() - start_s:.0f} s")

@@ -140,15 +140,15 @@ def test_invalid_page_cannot_pass_as_a_file_of_a_model(files):
 
 
 @pytest.mark.slow
-def test_other_files_beside_results_are_named_and_those_of_macos_ignored(files):
-    """STUDY-21."""
-    for path in list((files / "results").rglob("*")):
-        path.with_name(f"._{path.name}").write_text("metadata")
-        path.with_name(".DS_Store").write_text("metadata")
-    assert "not checked" not in flobc("verify", "results")
-    (files / "results/studies").mkdir()
+def test_the_files_of_macos_beside_results_are_named(files):
+    """STUDY-21, CHAIN-41."""
+    added = {
+        path.with_name(name) for path in (files / "results").rglob("*") for name in (f"._{path.name}", ".DS_Store")
+    }
+    for path in added:
+        path.write_text("metadata")
     said = flobc("verify", "results")
-    assert "results/studies' is not part of the study's results" in said
+    assert not [path for path in added if f" {path.relative_to(files / 'results')}" not in said]
     assert "page and tables follow from these reports" in said
 
 

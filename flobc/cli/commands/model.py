@@ -17,6 +17,7 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.analysis.site_table import read_block_measurements
 from flobc.chain.best_model import describe_best, find_best
+from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
@@ -26,7 +27,16 @@ from flobc.cli.chain_location import ChainLocation, chain_argument, reader_optio
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
 from flobc.cli.output import Console, replace_infinite, show_share
 from flobc.cli.run_directories import check_parent_folder, require_unused
-from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir_option, force_option, timeout_option
+from flobc.cli.shared_options import (
+    FILE,
+    NAME,
+    PATH,
+    chain_id_option,
+    data_dir_option,
+    force_option,
+    task_option,
+    timeout_option,
+)
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import ValueType, path, whole
 from flobc.errors import DataError, TransientError, UsageError
@@ -68,6 +78,7 @@ def model() -> None:
 @chain_argument
 @option("--out", FILE, "the .safetensors file to write, or a new folder", required=True)
 @option("--height", _HEIGHT, "height of the model, or best: the best one by validation (default: the newest)")
+@task_option
 @reader_options
 @chain_id_option
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
@@ -84,6 +95,7 @@ def export(
     wait_s: float,
     out: Path,
     height: Height,
+    named: str | None,
     key_file: Path | None,
     secrets: Path | None,
     chain_id: bytes | None,
@@ -94,7 +106,8 @@ def export(
     """Write a model as safetensors, with a manifest for checking it against the chain.
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run). Run
-    this in the task's folder, so that it finds the frozen tensors.
+    this in the task's folder, so that it finds the frozen tensors. Unless PATH is your own run or system, the
+    task's code runs only with --task.
     """
     check_parent_folder(out)
     if out.suffix and sign:
@@ -110,10 +123,10 @@ def export(
     if encoding is not None:
         manifest = export_model(reader, out, height, force=force, encoding=encoding)
     elif out.suffix:
-        task, _ = load_task_and_data(reader.genesis, location.path, console, with_test=False)
+        task, _ = load_task_and_data(reader.genesis, location.path, named, console, with_test=False)
         manifest = export_model(reader, out, height, force=force, task=task)
     else:
-        task, splits = load_task_and_data(reader.genesis, location.path, console, with_test=True)
+        task, splits = load_task_and_data(reader.genesis, location.path, named, console, with_test=True)
         manifest = export_folder(
             reader,
             out,
@@ -167,15 +180,16 @@ def read_source(root: Path | None) -> DataSource | None:
 
 
 def load_task_and_data(
-    genesis: Genesis, root: Path | None, console: Console, *, with_test: bool
+    genesis: Genesis, root: Path | None, named: str | None, console: Console, *, with_test: bool
 ) -> tuple[Task | None, Splits | str]:
     """Return the chain's task, which provides the frozen tensors, and ``with_test`` the data of the run in ``root``.
 
     In place of data that cannot be used, return the reason. If the task or the data that it needs is not available,
-    warn and return no task.
+    warn and return no task. **Raises** UsageError instead if the user has ``named`` the task.
     """
     source = read_source(root)
     try:
+        require_named_task(genesis, root, named)
         task = get_agreed_task(genesis.task, genesis.code, is_own=source is not None)
         restore_encoding(root, task)
         if has_capability(task, DataDependentTask):
@@ -188,10 +202,14 @@ def load_task_and_data(
         why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
     except (UsageError, ImportError) as error:
         why = str(error)
+    if named:
+        raise UsageError(why)
     if any(tensor.kind == "frozen" for tensor in genesis.model.tensors):
         console.warn(
             f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
         )
+    elif genesis.code:
+        console.warn(f"The export has only the chain's tensors, and no files of the model's library: {why}")
     return None, "the chain's task was not available"
 
 
@@ -224,6 +242,7 @@ def _describe_model(task: Task) -> None:
 @option("--partition-by", NAME, "a column such as hospital, or folder for images; each site gets its own results")
 @option("--height", _HEIGHT, "height of the model, or best (default: the newest); 0 is the first model")
 @data_dir_option
+@task_option
 @reader_options
 def evaluate(
     location: ChainLocation,
@@ -231,6 +250,7 @@ def evaluate(
     partition_by: str | None,
     height: Height,
     data_dir: Path | None,
+    named: str | None,
     key_file: Path | None,
     secrets: Path | None,
     console: Console,
@@ -246,8 +266,8 @@ def evaluate(
         raise UsageError("--partition-by needs --data; name a table.")
     given = location.path
     if given is not None and (given.suffix == ".safetensors" or (given / "flobc.json").exists()):
-        if data is None or height is not None:
-            raise UsageError(f"{given.name} is one exported model, so it needs --data and takes no --height.")
+        if data is None or height is not None or named:
+            raise UsageError(f"{given.name} is one exported model, so it needs --data and takes no --height or --task.")
         results = evaluate_export(given, data, partition_by or "", _read_training(given))
         print_results(results.rows, results.notes, console, results.test_rows)
         return
@@ -255,6 +275,7 @@ def evaluate(
     height = choose_height(reader, height, given, console)
     source = read_source(given) or DataSource(get_data_directory())
     source = DataSource(data_dir or source.directory, source.seed)
+    require_named_task(reader.genesis, given, named)
     task = get_agreed_task(reader.genesis.task, reader.genesis.code, is_own=read_source(location.path) is not None)
     restore_encoding(given, task)
     if has_capability(task, DataDependentTask):

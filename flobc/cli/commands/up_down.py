@@ -8,6 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from flobc.chain.local_system_directory import find_sealed_height, is_system_directory, list_processes, load_plan
+from flobc.chain.named_code import allow_stored_code, mark_own
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.cli.click_extensions import command, flag, option
@@ -25,7 +26,6 @@ from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.extras import has_extra
-from flobc.learning.user_code.plugins import load_own_rules
 from flobc.ops.local.system import create_system, start_system, stop_system
 from flobc.preparation.resolve import resolve
 from flobc.protocol.configuration import Configuration
@@ -93,6 +93,7 @@ def up(
         given = {**given, "rounds": rounds}
     if is_run_directory(root):
         require_same(root, given, ledgers, together, keep_blocks, forget_updates=forget_updates)
+        mark_own(root)
     else:
         create_system(root, *resolve(given, purpose="system"), ledgers or 1)
     try:
@@ -173,7 +174,8 @@ def read_configuration(root: Path, given: Given) -> Configuration | None:
     genesis = load_genesis(root)
     if not flags or not find_sealed_height(root, get_chain_id(genesis)):
         return None
-    load_own_rules(genesis.params)  # a stopped system's blocks are computed from its log
+    # A stopped system's blocks are computed from its log, with its rules.
+    allow_stored_code(root, given.get("task"), given.get("attack", ()))
     try:
         with closing(open_chain(root)) as reader:
             return reader.find_configuration()

@@ -36,3 +36,8 @@ def split_script_name(text: str) -> tuple[str, list[str]]:
 def shipped_names() -> tuple[str, ...]:
     """Return the names of the tasks that come with FLoBC."""
     return (*IMAGE_TASKS, "synthetic")
+
+
+def is_shipped(text: str) -> bool:
+    """Return whether the task with this name and these options runs only FLoBC's own code."""
+    return text.partition(":")[0] in (*shipped_names(), DATA)

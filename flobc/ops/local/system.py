@@ -41,6 +41,7 @@ from flobc.chain.local_system_directory import (
     save_best,
     save_plan,
 )
+from flobc.chain.named_code import mark_own, require_startable
 from flobc.chain.offchain_metadata import save_sites
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import (
@@ -124,6 +125,7 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
     for index in range(ledgers):
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
     save_genesis_and_settings(root, settings, state_budget(prepared.genesis, settings.dp_epsilon))
+    mark_own(root)
 
 
 def ensure_key(root: Path, role: str, index: int) -> Identity:
@@ -153,6 +155,7 @@ def start_system(
 
     **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
     """
+    require_startable(root)
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
     if not is_system_directory(root):
@@ -204,6 +207,7 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
 
 
 def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> Launch:
+    require_startable(root)
     attackers = name_attackers(settings.attacks, settings.trainers) if role == "trainer" else {}
     attacks = any(number // plan.trainers_per_process == index for number in attackers)
     return Launch(

@@ -18,6 +18,7 @@ from flobc.adapters.filesystem.directory_locks import lock_directory
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.machine_info import describe_machine
+from flobc.chain.named_code import mark_own
 from flobc.chain.offchain_metadata import save_sites
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.run_directory import (
@@ -314,6 +315,7 @@ def open_stores(
             validate_same_run(root, prepared)
             if load_settings(root, settings.params) != settings:
                 save_settings(root, settings)
+        mark_own(root)
         record_machine(root, describe_machine())
         if scenario:
             write_atomically(root / SCENARIO, [scenario.encode()])

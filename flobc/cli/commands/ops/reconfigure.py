@@ -9,6 +9,7 @@ import click
 
 from flobc.chain.block_checks import read_newest_state
 from flobc.chain.local_system_directory import require_more_blocks
+from flobc.chain.named_code import require_named_task
 from flobc.chain.reconfiguration import (
     Changes,
     build_plan,
@@ -24,7 +25,7 @@ from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
 from flobc.cli.running_chain import RunningChain, load_members, member_options, request_options
-from flobc.cli.shared_options import PATH, match_sizes
+from flobc.cli.shared_options import PATH, match_sizes, task_option
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import NO_TRAINERS, digest, names, path
 from flobc.errors import DataError, UsageError
@@ -72,6 +73,7 @@ def reconfigure() -> None:
 @option("--trainer", digest("KEY"), "a trainer whose size --sizes gives; repeatable", multiple=True)
 @option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples to agree on, one for each --trainer; 0: only claimed")
 @option("--known-to-differ", names("trainers' keys"), "KEY,KEY or none: all trainers whose low scores cost no trust")
+@task_option
 @parameter_options(CHAIN_PARAMETERS)
 def propose(
     location: ChainLocation,
@@ -83,6 +85,7 @@ def propose(
     trainer: tuple[bytes, ...],
     sizes: str | None,
     known_to_differ: str | None,
+    named: str | None,
     given: Given,
     console: Console,
 ) -> None:
@@ -98,7 +101,7 @@ def propose(
         state = read_newest_state(reader)
     steered = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
     params = change_params(state.params, {name: value for name, value in given.items() if name not in steered})
-    training = choose_training(state, steered, console) if steered else None
+    training = choose_training(state, steered, location.path, named, console) if steered else None
     changes = Changes(add_validator, remove_validator, add_trainer, remove_trainer, by_trainer, training, differing)
     plan = build_plan(state, changes, params)
     save_plan_file(out, plan)
@@ -113,10 +116,13 @@ def _read_keys(name: str, given: str) -> list[bytes]:
     return [] if given == NO_TRAINERS else [digest("KEY").read(name, key) for key in given.split(",")]
 
 
-def choose_training(state: ChainState, given: Given, console: Console) -> TrainSettings:
+def choose_training(
+    state: ChainState, given: Given, root: Path | None, named: str | None, console: Console
+) -> TrainSettings:
     """Return the chain's training settings with the user's values. An operator need not have the task's code."""
     task = None
     try:
+        require_named_task(state.genesis, root, named)
         task = get_agreed_task(state.genesis.task, state.genesis.code)
     except (UsageError, DataError) as error:
         console.warn(f"It was not checked whether the task uses these training settings. {error}")

@@ -50,7 +50,11 @@ def quietly() -> Iterator[None]:
 
 
 def load_files(loader: Any, name: str, **options: Any) -> Any:
-    """Return ``loader.from_pretrained(name, **options)``. **Raises** UsageError with the library's reason."""
+    """Return ``loader.from_pretrained(name, **options)``. **Raises** UsageError with the library's reason.
+
+    Code that comes with a model runs only if the user's own task passes ``trust_remote_code`` (CHAIN-43).
+    """
+    options = {"trust_remote_code": False, **options}
     try:
         with quietly():
             return loader.from_pretrained(name, **options)

@@ -1,0 +1,119 @@
+"""Decide whether the code that a stored chain names may run (CHAIN-43).
+
+**Theory of operation.** A genesis names a task and rules, and a run's settings name attacks. Their digests protect
+nobody from the chain's author, who chose them. So such code runs only if the user names it, or named it when creating
+or continuing this directory. That fact is stored in the user's home, because a sender can write any file of the
+directory itself. It holds for one path with one genesis and these names, so a copy elsewhere is not the user's own.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.config.attack_notation import split_share
+from flobc.config.directories import get_state_home
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.errors import UsageError
+from flobc.learning.user_code.plugins import ATTACK_GROUP, is_plugin, list_plugin_rules, load_own_rules, require_rules
+from flobc.learning.user_code.task_names import is_shipped
+from flobc.protocol.genesis import Genesis, get_chain_id
+
+logger = logging.getLogger(__name__)
+
+STATES_VARIABLE = "FLOBC_ALLOW_STATES"
+_marked: set[Path] = set()
+"""The marks of this process, which hold even if the home cannot be written."""
+
+
+def mark_own(root: Path) -> None:
+    """Remember that this user has named all code of the run or system in ``root``. **Raises** DataError."""
+    mark = _get_mark(root)
+    _marked.add(mark)
+    try:
+        mark.parent.mkdir(0o700, parents=True, exist_ok=True)
+        mark.touch()
+    except OSError as error:  # as in a container without a home; the user then names the code in each command
+        logger.info("Cannot remember %s as your own directory: %s", root, error)
+
+
+def is_own(root: Path | None) -> bool:
+    """Return whether this user has created or continued the run or system at this path. **Raises** DataError."""
+    if root is None or not is_run_directory(root):
+        return False
+    mark = _get_mark(root)
+    return mark in _marked or os.access(mark, os.F_OK)
+
+
+def require_named_task(genesis: Genesis, root: Path | None, named: str | None) -> None:
+    """Check that a chain's task may be imported. ``named`` is the user's ``--task``. **Raises** UsageError."""
+    if named not in (None, genesis.task):
+        raise UsageError(f"The chain's task is {genesis.task!r}, not {named!r}; correct --task, or leave it out.")
+    if not (named or is_shipped(genesis.task) or is_own(root)):
+        raise UsageError(_ask_for([("--task", genesis.task)]))
+
+
+def allow_stored_code(
+    root: Path, task: str | None = None, attacks: Sequence[str] = (), *, is_object: bool = False
+) -> None:
+    """Check that the run or system in ``root`` may continue, and load its rules.
+
+    ``task`` and ``attacks`` are those that the user has named now, and ``is_object`` says that this task is a Python
+    object. Rules are named as for any chain (CHAIN-33). **Raises** UsageError, DataError.
+    """
+    genesis = load_genesis(root)
+    if is_own(root):
+        load_own_rules(genesis.params)
+        return
+    named = {("--task", task), *(("--attack", attack) for attack in attacks)}
+    if others := [item for item in _list_code(genesis, load_settings(root, genesis.params)) if item not in named]:
+        raise UsageError(_ask_for(others))
+    require_rules(genesis.params)
+    if is_object or not is_shipped(genesis.task):
+        _require_named_states(root)
+
+
+def require_startable(root: Path) -> None:
+    """Check that the services of a system may start, which import all code that it names. **Raises** UsageError."""
+    genesis = load_genesis(root)
+    has_code = _list_code(genesis, load_settings(root, genesis.params)) or list_plugin_rules(genesis.params)
+    if has_code and not is_own(root):
+        raise UsageError(
+            f"The system in {root} names code, but {get_state_home()} does not list it as yours; make that folder "
+            f"writable if it is not, and start the system with: flobc up --dir {root}"
+        )
+
+
+def _require_named_states(root: Path) -> None:
+    """A user's task may keep a trainer's state with pickle, as Lightning does, and so run what the file says."""
+    folders = (root / "local", *root.glob("nodes/*/local"))
+    allowed = os.environ.get(STATES_VARIABLE)
+    if any(any(folder.glob("*")) for folder in folders) and not (allowed and Path(allowed).resolve() == root.resolve()):
+        raise UsageError(
+            f"You did not create {root} at this path, and its trainers' states can run code when they are loaded; if "
+            f"you trust their author, set {STATES_VARIABLE}={shlex.quote(str(root))}"
+        )
+
+
+def _list_code(genesis: Genesis, settings: ResolvedSettings) -> list[tuple[str, str]]:
+    """Return the options that name a directory's tasks and attacks, as far as these are not shipped."""
+    tasks = [name for name in sorted({genesis.task, settings.task}) if not is_shipped(name)]
+    attacks = [text for text in settings.attacks if is_plugin(split_share(text).attack, ATTACK_GROUP)]
+    return [*(("--task", name) for name in tasks), *(("--attack", text) for text in attacks)]
+
+
+def _get_mark(root: Path) -> Path:
+    genesis = load_genesis(root)
+    facts = (str(root.resolve()), get_chain_id(genesis).hex(), _list_code(genesis, load_settings(root, genesis.params)))
+    return get_state_home() / "own" / hashlib.sha256(json.dumps(facts).encode()).hexdigest()
+
+
+def _ask_for(options: Sequence[tuple[str, str]]) -> str:
+    words = shlex.join(word for option in options for word in option)
+    return f"This chain names code, which runs only if you name it too; if you trust its author, add: {words}"

@@ -1,0 +1,260 @@
+"""Folders from a stranger: what `flobc verify` says about them, and that no command runs their code."""
+
+import json
+import os
+import shlex
+import shutil
+import sys
+from contextlib import chdir
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from safetensors.numpy import load_file, save_file
+
+from flobc import run, verify
+from flobc.chain.named_code import require_startable
+from flobc.cli.main import main
+from flobc.errors import UsageError, VerificationError
+from flobc.host.process_pool import ProcessPool
+from flobc.model_export.proof import hash_files
+from flobc.protocol import plugin_rules
+from flobc.studies.rules.reports import IgnoredReport, OutcomeProof
+from flobc.studies.site.directory import SiteDirectory
+from flobc.studies.site.study_export import write_study_export
+from flobc.study_proof.documents import decode_document
+from flobc.study_proof.proof import StudyProof, read_proof
+from flobc.study_proof.records import Status, sign_record
+from tests.releases.checks import changed, flobc
+from tests.vectors.make_studies import unpacked_release
+
+SHIPPED = "synthetic:examples=400,features=2,classes=2"
+MARK = "open('mark', 'w').close()\n"
+CODE = f"""{MARK}
+from flobc import get_task
+from flobc.research.attacks.registry import _SHIPPED
+
+task = get_task({SHIPPED!r})
+attack = _SHIPPED["sign_flip"]
+
+def rule(updates, weights):
+    return updates[0]
+"""
+NAMING = ("--task sent_code.py", "--attack sent_code.py:attack@0.3", "--aggregator sent_code.py:rule")
+
+
+def say(line, code=0):
+    return flobc(*shlex.split(line), code=code)
+
+
+def ask(line):
+    return json.loads(say(f"{line} --json --quiet"))
+
+
+@pytest.fixture(scope="module")
+def exported():
+    """A study in which east has withdrawn and north has finished. The exporter claims that west forged a report."""
+    with unpacked_release() as release:
+        proof = decode_document(StudyProof, (release / "results/study.json").read_bytes(), "")
+        left = Status(read_proof(proof).proposed.id, "withdrawn", "<b>Ethics</b>")
+        records = tuple(
+            sign_record(SiteDirectory(release / "sites" / name).load_secrets().identity, proof.federation.id, status)
+            for name, status in (("east", left), ("north", replace(left, state="finished", reason="")))
+        )
+        folder = shutil.copytree(release / "sites/north/public/results/relapse", release / "sent/study")
+        write_study_export(OutcomeProof(proof, records, (IgnoredReport("west", "forged"),)), folder)
+        shutil.copy(release / "federation.json", folder.parent)
+        yield folder.parent
+
+
+@pytest.fixture
+def study(exported, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(exported, tmp_path / "received"))
+    return Path("study")
+
+
+def test_a_withdrawal_shows_in_each_proof_and_card(study):
+    """STUDY-25."""
+    say("model export study --out again")
+    for folder in ("study", "study/model", "again"):
+        assert "finished north left east withdrew: <b>Ethics</b> end unknown south, west;" in say(f"verify {folder}")
+    for card in (study / "model/README.md", Path("again/README.md")):
+        assert "Left: east withdrew" in card.read_text()
+        assert "<b>" not in card.read_text()
+
+
+def test_invalid_removal_of_a_withdrawal(study):
+    """STUDY-25."""
+    status = study / "model/statuses/east.json"
+    with changed(status, lambda data: data.replace(b"withdrawn", b"finished")):
+        assert "status of east is not the signed one" in say("verify study/model", 3)
+    status.unlink()
+    manifest = json.loads((study / "model/flobc.json").read_text())
+    del manifest["files"]["statuses/east.json"]
+    (study / "model/flobc.json").write_text(json.dumps(manifest))
+    assert "end unknown east, south, west;" in say("verify study/model")
+
+
+def test_nothing_unsigned_is_on_the_page(study):
+    """STUDY-21."""
+    (study / "ignored.json").write_text('{"reports": [{"site": "west", "defect": "forged"}]}')
+    said = say("verify study")
+    assert "not checked ignored.json" in said
+    assert "forged" not in said + (study / "results.html").read_text()
+
+
+@pytest.mark.parametrize("path", ["study", "last", "study/chain.flobc.zip"])
+def test_invalid_pins(study, path):
+    """CHAIN-42, STUDY-26."""
+    say("model export study --out last")
+    pins = {
+        "head": ask("status study")["head"],
+        "federation-version": ask("federation show federation.json")["version_digest"],
+    }
+    for name, value in pins.items():
+        assert f"--{name}" in say(f"verify {path}")
+        assert f"--{name}" not in say(f"verify {path} --{name} {value}")
+        say(f"verify {path} --{name} {'ab' * 32}", 3)
+
+
+def test_invalid_copy_from_before_the_pinned_head(study):
+    """CHAIN-42."""
+    say("model export study --height 1 --out early")
+    assert "this copy is older" in say(f"verify early --head {ask('status study')['head']}", 3)
+    assert verify(study / "chain.flobc.zip", head=ask("verify early")["head"]).height == 2
+    with pytest.raises(VerificationError, match="CHAIN-42"):
+        verify(study / "chain.flobc.zip", head=bytes(32))
+
+
+def test_invalid_model_cannot_pass_as_an_archive(study):
+    """CHAIN-41."""
+    say("chain archive study --out study/model")
+    (study / "model/blocks").mkdir()
+    for name in ("flobc.blocks", "flobc.json", "flobc.vector"):
+        say("verify study/model", 3)
+        with pytest.raises(UsageError, match="files of a model"):
+            verify(study / "model")
+        (study / "model" / name).unlink()
+    said = say("verify study/model --quiet")
+    assert "checked as a chain, not an exported model" in said
+    assert "not checked README.md, genesis, model.safetensors" in said
+
+
+def test_bytes_beside_entries_and_tensors_are_named(study):
+    """CHAIN-41."""
+    assert not {"chain.flobc.zip", "model/model.safetensors"} & ask("verify study")["files"]["unchecked"].keys()
+    for change in (lambda data: b"note" + data, lambda data: data + b"note"):
+        with changed(study / "chain.flobc.zip", change):
+            assert "chain.flobc.zip (its bytes outside of the entries)" in say("verify study")
+    save_file(load_file(weights := study / "model/model.safetensors"), weights, {"auc": "0.99"})
+    files = {"files": hash_files(study / "model")}
+    with changed(study / "model/flobc.json", lambda data: json.dumps(json.loads(data) | files).encode()):
+        assert "model.safetensors (its metadata)" in say("verify study")
+
+
+def test_invalid_link_in_a_study(study):
+    """CHAIN-41."""
+    (study / "tables").symlink_to((study / "tables").rename("elsewhere").absolute())
+    assert "'tables' is a symbolic link" in say("verify study", 3)
+
+
+def forget_code():
+    sys.modules.pop("sent_code", None)
+    Path("mark").unlink(missing_ok=True)
+    plugin_rules._loaders.clear()
+    plugin_rules._functions.clear()
+
+
+@pytest.fixture
+def receive(tmp_path, monkeypatch):
+    """Return a function that makes a run with some options, and moves it to the working directory with its code."""
+
+    def make(options):
+        (sender := tmp_path / "sender").mkdir()
+        (sender / "sent_code.py").write_text(CODE)
+        with chdir(sender):
+            task = "" if "--task" in options else f"--task {SHIPPED}"
+            say(f"run {task} {options} --trainers 3 --rounds 1 --dir run")
+        monkeypatch.chdir(sender.rename(tmp_path / "received"))
+        forget_code()
+
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    for name in ("_loaders", "_functions"):
+        monkeypatch.setattr(plugin_rules, name, {})
+    yield make
+    forget_code()
+
+
+@pytest.mark.parametrize("naming", NAMING)
+def test_no_command_runs_code_until_the_user_names_it(receive, naming):
+    """CHAIN-43."""
+    receive(naming)
+    Path("run/nodes").mkdir()  # so it also passes for a system
+    for line in (
+        *(f"{command} run" for command in ("verify", "status", "chain blocks", "chain contribution", "model evaluate")),
+        "chain export run --out chain.zip",
+        "model export chain.zip --out model.safetensors",
+        "model export run --out model",
+        "ops reconfigure propose run --learning-rate 0.5 --out plan",
+        "run --dir run --show-settings",
+    ):
+        assert main(line.split()) in (0, 2), line
+        assert not Path("mark").exists(), line
+    for line in ("run --dir run --rounds 2", "up --dir run"):
+        assert naming.split()[1] in say(line, 2)
+    for call in (lambda: run(directory="run"), lambda: require_startable(Path("run"))):
+        with pytest.raises(UsageError):
+            call()
+    assert not Path("mark").exists()
+    for line in (f"run --dir run {naming} --rounds 2", "run --dir run --rounds 3"):
+        forget_code()
+        say(line)
+        assert Path("mark").exists()
+
+
+def test_a_named_task_runs_for_one_command(receive):
+    """CHAIN-43."""
+    receive(NAMING[0])
+    assert "not 'other.py'" in say("model export run --task other.py --out model", 2)
+    say(f"model export run {NAMING[0]} --out model")
+    assert Path("mark").exists()
+    assert NAMING[0] in say("model evaluate run", 2)
+
+
+def test_invalid_attack_in_the_settings_of_ones_own_run(receive):
+    """CHAIN-43."""
+    receive("")
+    say("run --dir run --rounds 2")
+    with changed(
+        Path("run/settings.json"), lambda data: data.replace(b'"attacks": []', b'"attacks": ["sent_code:attack"]')
+    ):
+        assert "--attack sent_code:attack" in say("run --dir run --rounds 3", 2)
+
+
+def test_received_states_of_trainers_need_their_own_permission(receive, monkeypatch):
+    """CHAIN-43."""
+    receive(NAMING[0])
+    Path("run/local/0").mkdir(parents=True)
+    assert "FLOBC_ALLOW_STATES" in say(f"run --dir run {NAMING[0]}", 2)
+    monkeypatch.setenv("FLOBC_ALLOW_STATES", "run")
+    say(f"run --dir run {NAMING[0]}")
+
+
+def test_a_worker_does_not_search_the_working_directory_first(monkeypatch):
+    """CHAIN-43."""
+    monkeypatch.delenv("PYTHONSAFEPATH", raising=False)
+    with ProcessPool(1) as pool:
+        assert pool.call(eval, "__import__('sys').flags.safe_path")
+        assert pool.call(os.getenv, "PYTHONSAFEPATH") is os.getenv("PYTHONSAFEPATH") is None
+
+
+@pytest.mark.slow
+def test_the_code_of_a_pretrained_model_is_off_by_default():
+    """CHAIN-43."""
+    files = pytest.importorskip("flobc.learning.frameworks.pytorch.huggingface_files")
+    loader = SimpleNamespace(from_pretrained=lambda _, **options: options["trust_remote_code"])
+    assert (files.load_files(loader, "model"), files.load_files(loader, "model", trust_remote_code=True)) == (
+        False,
+        True,
+    )
