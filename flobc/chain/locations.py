@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.chain.archive import is_archive, list_other_files, list_parts, open_object_store
+from flobc.chain.archive import BUCKET, is_archive, list_other_files, list_parts, open_object_store
 from flobc.chain.local_system_directory import is_system_directory
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.decryption_keys import load_decryption_keys
@@ -68,7 +68,7 @@ def open_segments(
             segments.append(dataclasses.replace(segment, others=() if callable(location) else _list_system(location)))
             beside = beside if beside is not None and beside.keys else probed
             continue
-        store = open_object_store(location)
+        store = open_object_store(location if location.startswith(BUCKET) else str(expand_path(location)))
         parts = list_parts(store)
         if not parts:
             raise UsageError(f"There is no archive in {location} yet; write one with: flobc chain archive")

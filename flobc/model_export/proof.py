@@ -225,6 +225,8 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
     parts = {MANIFEST: "its fields that are not in the chain"}
     parts |= {name: "its layout, versions and local paths" for name in certified if name.endswith("config.json")}
     parts |= {name: "its metadata" for name in weights if not has_plain_header(folder / name)}
+    if report.tensors.absent:
+        parts |= dict.fromkeys(weights, "its metadata, and the frozen tensors that it lacks")
     if report.tensors.by_value:
         parts |= dict.fromkeys(weights, "its metadata, and the names of some tensors")
     if len(report.history.heights) < report.height:

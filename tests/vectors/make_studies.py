@@ -73,7 +73,7 @@ def build_studies():
     bodies = (
         report,
         replace(report, model=None, gap="privacy", figures=""),
-        Status(report.study, "withdrawn", "Comité d'éthique"),
+        Status(report.study, "withdrawn", "Zürich objects"),
         Stop(report.study, "Wrong outcome"),
     )
     return {

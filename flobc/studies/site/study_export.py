@@ -38,6 +38,7 @@ from flobc.studies.site.study_results import (
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import decode_document, encode_document, require
 from flobc.study_proof.proof import StudyProof, read_proof
+from flobc.study_proof.proposals import name_fold
 from flobc.study_proof.record_files import (
     FOLDERS,
     describe_end,
@@ -211,7 +212,11 @@ def _verify_series(folder: Path, federation_id: bytes | None) -> ExportReport:
     deliveries = tuple(fold.deliveries[0] for fold in folds.values())
     results = build_series_results(deliveries)
     proven, unchecked = _check_page(results, folder, oldest)
-    files = build_inventory(_list_files_outside(folder, *folds), proven)
+    proposal = deliveries[0].outcome.study.proposed.proposal
+    expected = {f"{FOLDS}/{name_fold(proposal.series, site)}" for site in proposal.sites}
+    files = build_inventory(
+        _list_files_outside(folder, *folds), proven, dict.fromkeys(expected - folds.keys(), MISSING)
+    )
     for path, fold in folds.items():
         name = fold.deliveries[0].outcome.study.proposed.proposal.name
         require(path == f"{FOLDS}/{name}", f"{path!r} holds the study {name}")

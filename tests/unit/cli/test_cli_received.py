@@ -190,7 +190,7 @@ def receive(tmp_path, monkeypatch):
 def test_no_command_runs_code_until_the_user_names_it(receive, naming):
     """CHAIN-43."""
     receive(naming)
-    Path("run/nodes").mkdir()  # so it also passes for a system
+    Path(shutil.copytree("run", "system"), "nodes").mkdir()
     for line in (
         *(f"{command} run" for command in ("verify", "status", "chain blocks", "chain contribution", "model evaluate")),
         "chain export run --out chain.zip",
@@ -201,8 +201,8 @@ def test_no_command_runs_code_until_the_user_names_it(receive, naming):
     ):
         assert main(line.split()) in (0, 2), line
         assert not Path("mark").exists(), line
-    for line in ("run --dir run --rounds 2", "up --dir run"):
-        assert naming.split()[1] in say(line, 2)
+    for line in ("run --dir run --rounds 2", "up --dir system"):
+        assert "sent_code" in say(line, 2)
     for call in (lambda: run(directory="run"), lambda: require_startable(Path("run"))):
         with pytest.raises(UsageError):
             call()

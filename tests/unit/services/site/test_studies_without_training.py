@@ -401,6 +401,12 @@ def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path,
         folder = export(sites, "cv")
     results = verify_export(folder).results
     assert {site.name: site.figures.performance.patients for site in results.sites if site.is_external} == SIZES
+    (folder / "studies/cv-west/tables/notes.txt").touch()
+    assert verify_export(folder).files.unchecked["studies/cv-west/tables/notes.txt"] == ""
+    renamed = (folder / "studies/cv-west").rename(folder / "studies/cv-without")
+    with pytest.raises(VerificationError, match="holds the study cv-west"):
+        verify_export(folder)
+    renamed.rename(folder / "studies/cv-west")
     replace_text(folder / "studies/cv-west/reports/west.json", '"patients": 90', '"patients": 91')
     assert main(["verify", str(folder)]) == 3
 
