@@ -303,7 +303,7 @@ def stop(name: str, reason: str, location: SiteLocation, console: Console) -> No
     with location.open() as client:
         overview = read_running(client)
         views = find_studies(overview, name)
-        for view in reversed([view for view in views if not view.reported] or views):
+        for view in reversed([view for view in views if view.stage in ("proposed", "running")] or views):
             overview = ask_site(client, Stop(view.digest, reason))
     views = find_studies(overview, name)
     console.answer(describe_views(views), "\n".join(f"The study {view.name} is {view.stage}." for view in views))

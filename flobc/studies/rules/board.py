@@ -44,9 +44,31 @@ from flobc.study_proof.records import (
 
 MAX_OPEN_PROPOSALS = 8
 """This many proposals of one member may wait for answers. Their list still fits on a steward's screen."""
+QUOTA_BYTES = MAX_OPEN_PROPOSALS * MAX_RECORD_BYTES
+"""One member alone can make the others keep this much. The largest series fits."""
+MAX_REASON_BYTES = 10_000
+"""Of the record of a Status or a Stop. A reason can name all members of the largest federation."""
+_LEAST_CHARGE_BYTES = 4 * MAX_REASON_BYTES
+"""A proposal pays for its proposer's statuses and Stop, which no quota may prevent."""
 
-Defect = Literal["oversized", "malformed", "forged", "replayed", "invalid", "unknown"]
-"""Why a record has no effect. A member has signed an ``unknown`` one, whose kind only a later release can have."""
+Defect = Literal["oversized", "excessive", "malformed", "forged", "replayed", "invalid", "unknown"]
+"""Why a record has no effect.
+
+An ``excessive`` one is beyond its sender's quota. The kind of an ``unknown`` one only a later release can have.
+"""
+
+
+class _QuotaError(DataError):
+    """A valid record is beyond its sender's quota."""
+
+
+@dataclass(frozen=True)
+class Charge:
+    """What a record takes of the quota of ``site``. It belongs to a ``study``, or else approves a version."""
+
+    site: bytes
+    study: bytes | None
+    size_bytes: int
 
 
 @dataclass(frozen=True)
@@ -70,6 +92,12 @@ class BoardStudy:
         """Whether sites can still answer."""
         return self.started is None and self.cancellation is None
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the study has started, and one of its sites has no final status."""
+        ended = {name for name, status in self.statuses.items() if status.state != "running"}
+        return self.started is not None and not self.started.consents.keys() <= ended
+
 
 @dataclass(frozen=True)
 class Board:
@@ -79,6 +107,7 @@ class Board:
         studies: The studies by id, oldest first.
         other_versions: The studies that this release cannot read, by id. Answers to them have no effect (STUDY-16).
         approvals: The next version that each member approves, by site key.
+        charges: What counts against the quotas. Each version of the federation begins without any.
         seen: The digests of the accepted records.
         ignored: How many records had each defect.
         last_problem: Why the newest record was ignored, or None if it was accepted.
@@ -88,6 +117,7 @@ class Board:
     studies: Mapping[bytes, BoardStudy] = field(default_factory=dict)
     other_versions: Mapping[bytes, OtherVersion] = field(default_factory=dict)
     approvals: Mapping[bytes, Change] = field(default_factory=dict)
+    charges: tuple[Charge, ...] = ()
     seen: frozenset[bytes] = frozenset()
     ignored: Mapping[Defect, int] = field(default_factory=dict)
     last_problem: str | None = None
@@ -145,14 +175,46 @@ def apply_record(board: Board, data: bytes) -> Board:
             return _ignore(board, "replayed", "the board already has the record")
         if record.kind not in (*_KINDS, Report.__name__):
             return _ignore(board, "unknown", "the record is of a kind that this release does not know")
-        after = _apply_body(board, record)
+        after = _charge(_apply_body(board, record), record)
+    except _QuotaError as error:
+        return _ignore(board, "excessive", str(error))
     except IgnoredReportError as error:
         return _ignore(_name_report(board, record, error.defect), "invalid", str(error))
     except RemoteProtocolError as error:
         return _ignore(board, "malformed", str(error))
     except UsageError as error:
         return _ignore(board, "invalid", str(error))
-    return replace(after, seen=board.seen | {record.digest}, last_problem=None)
+    # Records without an effect need no protection from replays, and could be sent without end.
+    return replace(after, seen=board.seen if after is board else board.seen | {record.digest}, last_problem=None)
+
+
+def count_charge(record: BoardRecord) -> int:
+    """Return how many bytes of a quota a record takes."""
+    return max(_LEAST_CHARGE_BYTES, len(record.body))
+
+
+def _charge(board: Board, record: BoardRecord) -> Board:
+    """Charge a valid record that nobody has asked for, or free a study on which another member has reported.
+
+    The board has no clock on which all agree, so only the others' work or approval renews a quota. Approvals of
+    versions have their own, so that a member can always help to renew the one for its studies.
+    """
+    if record.kind == Proposal.__name__:
+        study = record.digest
+    elif record.kind == Change.__name__ and record.site in board.approvals:
+        study = None
+    elif record.kind == Report.__name__ and (paid := [each for each in board.charges if each.study == record.study]):
+        if paid[0].site != record.site:
+            return replace(board, charges=tuple(each for each in board.charges if each not in paid))
+        study = record.study
+    else:
+        return board
+    charges = (*board.charges, Charge(record.site, study, count_charge(record)))
+    alike = (each for each in charges if each.site == record.site and (each.study is None) == (study is None))
+    if sum(each.size_bytes for each in alike) > QUOTA_BYTES:
+        name = board.federation.newest.get_card(record.site).name
+        raise _QuotaError(f"{name} has used up its quota on the board; see `flobc docs sites quota`")
+    return replace(board, charges=charges)
 
 
 def conclude_proposal(study: BoardStudy, now_s: int) -> Start | Stop | None:
@@ -183,6 +245,8 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
     if record.kind == Report.__name__:
         return _apply_report(board, record)
     cls, apply = _KINDS[record.kind]
+    if cls in (Status, Stop):
+        require(len(record.body) <= MAX_REASON_BYTES, "the reason is too long")
     return apply(board, record, decode(get_layout(cls, record), record.body))
 
 
@@ -193,6 +257,8 @@ def _note_answer(board: Board, record: BoardRecord) -> Board:
         other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
     elif record.kind == Stop.__name__ and record.site == other.proposer:
         other = replace(other, is_stopped=True)
+    if other == board.other_versions[record.study]:
+        return board
     return replace(board, other_versions={**board.other_versions, record.study: other})
 
 
@@ -295,9 +361,7 @@ def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
     study = _get_study(board, stop.study)
     validate_text("the reason", stop.reason)
     require(record.site == study.proposed.record.site, "only its proposer can end a study")
-    require(study.cancellation is None and study.stop is None, "the study has already ended")
-    # Otherwise a proposer could look at the first results, and suppress the others.
-    require(not study.reports, "a site has already reported its results")
+    require(study.stop is None and (study.is_open or study.is_running), "the study has already ended")
     if study.is_open:
         return _set_study(board, replace(study, cancellation=stop.reason or f"{study.proposed.proposer} cancelled it"))
     return _set_study(board, replace(study, stop=stop, final=(*study.final, record)))
@@ -330,7 +394,7 @@ def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
         for key, study in board.studies.items()
     }
     federation = replace(board.federation, changes=(*board.federation.changes, change))
-    return replace(board, federation=federation, studies=studies, approvals={})
+    return replace(board, federation=federation, studies=studies, approvals={}, charges=())
 
 
 _KINDS: dict[str, tuple[type[Any], Callable[[Board, BoardRecord, Any], Board]]] = {

@@ -19,18 +19,18 @@ from typing import ClassVar, Literal
 
 from flobc.errors import DataError
 from flobc.learning.privacy.accountant import compute_epsilon, count_affordable, get_epsilon
-from flobc.protocol.encoding import U16, U32, U64, Digest, Key, tagged
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, encode, tagged
 from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.update_protection import get_protection
 from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_readable, is_unknown
-from flobc.studies.rules.board import Board, BoardStudy
+from flobc.studies.rules.board import MAX_REASON_BYTES, QUOTA_BYTES, Board, BoardStudy, count_charge
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort
 from flobc.studies.rules.disclosure import Exposure, describe_misfit, may_validate
 from flobc.studies.rules.policy import Rule, SitePolicy
-from flobc.study_proof.documents import validate_text
+from flobc.study_proof.documents import require, validate_text
 from flobc.study_proof.federation import FederationFile
 from flobc.study_proof.proof import StartedStudy, StudyProof, build_proof, read_proof
 from flobc.study_proof.proposals import ProposedStudy
@@ -49,6 +49,8 @@ MAX_STANDING_S = 14 * 24 * 3600
 """A steward decides about a later deadline, because a consent holds a slot until then."""
 SERVE_S = 24 * 3600
 """This long after it has the model, a site still serves it to the others. This too outlasts a night."""
+QUOTA_S = 7 * 24 * 3600
+"""Standing consent gives each proposer one quota in this time: 200 small studies, or 8 of the largest."""
 
 Wait = Literal["steward", "check", "turn"]
 """What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
@@ -488,10 +490,9 @@ def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participati
     serving = {}
     for item in sorted(state.participations, key=lambda item: item.finished_s):  # of one slot, the newest counts
         study = board.studies.get(item.study)
-        if item.consent and item.consent.validator and item.finished_s and now_s < item.finished_s + SERVE_S:
-            ended = {name for name, status in (study.statuses if study else {}).items() if status.state != "running"}
-            if study and study.started and study.started.consents.keys() - ended:
-                serving[item.consent.slot] = item
+        is_recent = item.finished_s and now_s < item.finished_s + SERVE_S
+        if item.consent and item.consent.validator and is_recent and study and study.is_running:
+            serving[item.consent.slot] = item
     running = _list_slots(item for item in state.participations if item.proof)
     return [item for slot, item in serving.items() if slot not in running]
 
@@ -581,6 +582,7 @@ def _has_only_members(study: StartedStudy, federation: FederationFile) -> bool:
 def _end(item: Participation, status: Status) -> Participation:
     """Return the ended participation. It costs nothing if no chain has started."""
     validate_text("the reason", status.reason)
+    require(len(encode(status)) <= MAX_REASON_BYTES, "the reason is too long")
     if item.end is not None:
         return item
     return replace(item, end=status) if item.proof else replace(item, end=status, updates=0, is_scored_on=False)
@@ -624,7 +626,7 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
     dataset = site.policy.datasets.get(name)
     if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
         return []
-    if not is_current(study.proposal.genesis.version):
+    if not is_current(study.proposal.genesis.version) or has_used_quota(state, study, now_s):
         return []
     approval = (name, _name_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
@@ -634,6 +636,19 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
         if rule.matches(study, _get_name(state, study), dataset.delta, is_reviewed=is_reviewed)
         and _is_start_agreed(board, study, rule.min_sites)
     ]
+
+
+def has_used_quota(state: SiteState, study: ProposedStudy, now_s: int) -> bool:
+    """Return whether the proposer has had its week's share of standing consent (STUDY-9).
+
+    Each report frees a study's quota on the board, so a site that always consents would lift that bound.
+    """
+    recent = (
+        item.proof.proposal
+        for item in state.participations
+        if item.proof and item.finished_s and now_s < item.finished_s + QUOTA_S
+    )
+    return sum(count_charge(each) for each in (*recent, study.record) if each.site == study.record.site) > QUOTA_BYTES
 
 
 def _is_start_agreed(board: Board, study: ProposedStudy, min_sites: int) -> bool:

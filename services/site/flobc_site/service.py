@@ -53,6 +53,7 @@ from flobc.studies.rules.consent import (
     find_unknown_consent,
     finish,
     has_forgotten,
+    has_used_quota,
     list_to_check,
     list_unanswered,
     list_unpublished,
@@ -505,6 +506,16 @@ class SiteService:
             yield f"The site consents to nothing, because {problem}."
         elif has_forgotten(self._state, board):
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
+        yield from self._list_waits_for_steward(site, board, now_s)
+        if card is None:
+            yield f"The site is not a member of {version.name}; a member adds its card with: flobc federation change"
+            return
+        if unlisted := sorted(self._policy.datasets.keys() - card.sizes.keys()):
+            yield f"No study can use {', '.join(unlisted)}, because the site's card lacks it; run: flobc site card"
+        if get_expiry(card) < datetime.fromtimestamp(now_s, UTC) + _RENEW_BEFORE:
+            yield f"The site's certificate ends on {get_expiry(card):%Y-%m-%d}; renew it with: flobc site card"
+
+    def _list_waits_for_steward(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
         for name, dataset in self._policy.datasets.items():
             if dataset.approve and (study := find_pause(self._state, name)):
                 yield (
@@ -517,13 +528,9 @@ class SiteService:
                     f"The study {item.name} waits, because the data set {item.dataset} has changed since the site "
                     f"consented; restore it, or accept the new data with: flobc study approve {item.name}"
                 )
-        if card is None:
-            yield f"The site is not a member of {version.name}; a member adds its card with: flobc federation change"
-            return
-        if unlisted := sorted(self._policy.datasets.keys() - card.sizes.keys()):
-            yield f"No study can use {', '.join(unlisted)}, because the site's card lacks it; run: flobc site card"
-        if get_expiry(card) < datetime.fromtimestamp(now_s, UTC) + _RENEW_BEFORE:
-            yield f"The site's certificate ends on {get_expiry(card):%Y-%m-%d}; renew it with: flobc site card"
+        for waiting in list_unanswered(self._state, board, now_s):
+            if has_used_quota(self._state, waiting, now_s):
+                yield f"{waiting.proposal.name} needs a steward, because {waiting.proposer} has used its week's quota."
 
     def _report(self, overview: Overview) -> None:
         if overview == self._overview:

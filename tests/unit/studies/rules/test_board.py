@@ -23,7 +23,7 @@ from flobc.study_proof.federation import (
     build_next_version,
     validate_federation,
 )
-from flobc.study_proof.records import MAX_RECORD_BYTES, Status, sign_record
+from flobc.study_proof.records import MAX_RECORD_BYTES, Status, Stop, sign_record
 from tests.support.studies import (
     CARDS,
     CODE,
@@ -166,3 +166,29 @@ def test_invalid_size_on_a_card(datasets):
     """STUDY-15."""
     with pytest.raises(DataError, match="card of west"):
         build_card(KEYS["west"], "west", build_certificate(), "", datasets)
+
+
+@pytest.mark.parametrize("protocol", [GENESIS.version, GENESIS.version + 1])
+def test_stopped_proposals_use_up_only_their_own_members_quota_until_the_next_version(protocol):
+    sites = Sites()
+    for seed in range(10):
+        record = sign(
+            "north", build_proposal(purpose="x" * 900_000, seed=seed, genesis=replace(GENESIS, version=protocol))
+        )
+        for each in (record, sign("north", Stop(record.digest, ""))):
+            sites.board = apply_record(sites.board, encode(each))
+    assert (len({**sites.board.studies, **sites.board.other_versions}), sites.board.ignored["excessive"]) == (8, 2)
+    sites.publish(sign("west", build_proposal("other", purpose="x" * 900_000)))
+    version = build_next_version(FEDERATION.first, add=[CARDS["stranger"]])
+    for name in NAMES[:3]:
+        sites.publish(sign(name, approve_version(KEYS[name], version)))
+    assert not sites.board.charges
+
+
+def test_no_other_record_makes_the_board_grow_without_end():
+    sites = Sites()
+    study = sites.propose(build_proposal()).proposed.id
+    require_ignored(sites.board, encode(sign("west", Status(study, "declined", "x" * 10_000))), "invalid", "too long")
+    later = sign("west", build_proposal("later", genesis=replace(GENESIS, version=GENESIS.version + 1)))
+    sites.publish(later)
+    assert apply_record(sites.board, encode(sign("west", Status(later.digest, "failed")))) == sites.board

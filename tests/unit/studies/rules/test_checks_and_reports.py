@@ -10,6 +10,7 @@ from flobc.studies.results.figures import Cell, Characteristic
 from flobc.studies.rules.board import apply_record
 from flobc.studies.rules.checks import Check, Finding, SiteMeasurement
 from flobc.studies.rules.consent import (
+    QUOTA_S,
     approve,
     compute_spent,
     decline,
@@ -255,15 +256,14 @@ def test_invalid_report_is_ignored_and_named(site, build, defect):
     assert (study.reports, study.ignored) == ({"north": body}, {IgnoredReport(site, defect)})
 
 
-def test_only_the_proposer_stops_a_study_and_only_before_its_results():
+def test_only_the_proposer_stops_a_study_and_no_report_prevents_it():
     """STUDY-7."""
     sites = Sites(STANDING)
     sites.propose(build_proposal())
     study = sites.conclude()
     stop = Stop(study.proposed.id, "Wrong label")
     assert "only its proposer" in apply_record(sites.board, encode(sign("south", stop))).last_problem
-    reported = apply_record(sites.board, encode(sign("south", report(study))))
-    assert "already reported" in apply_record(reported, encode(sign("north", stop))).last_problem
+    sites.publish(sign("south", report(study)))
     sites.publish(sign("north", stop))
     sites.step()
     assert {status.state for status in sites.board.find_study("relapse").statuses.values()} == {"withdrawn"}
@@ -317,3 +317,23 @@ def test_a_model_may_stem_from_any_number_of_studies():
         last = replace(study.proposed, proposal=proposal)
         studies[number] = replace(study, proposed=last, started=replace(study.started, proposed=last))
     assert len(list(replace(sites.board, studies=studies).list_earlier(last))) == len(studies) - 1
+
+
+def test_a_finished_study_cannot_be_stopped():
+    """STUDY-7."""
+    sites = Sites(STANDING)
+    train(sites, build_proposal())
+    stop = Stop(sites.board.find_study("relapse").proposed.id, "Second thoughts")
+    assert "already ended" in apply_record(sites.board, encode(sign("north", stop))).last_problem
+
+
+def test_reports_free_the_quota_but_standing_consent_gives_one_a_week(monkeypatch):
+    """STUDY-7, STUDY-9, with a quota of two small studies."""
+    for module in ("board", "consent"):
+        monkeypatch.setattr(f"flobc.studies.rules.{module}.QUOTA_BYTES", 80_000)
+    sites = Sites(STANDING)
+    for name in ("first", "second"):
+        train(sites, build_proposal(name))
+    assert not sites.propose(build_proposal("third", deadline_s=2 * QUOTA_S)).consents
+    sites.step(QUOTA_S + 1)
+    assert len(sites.board.find_study("third").consents) == 4
