@@ -211,7 +211,7 @@ class SiteData:
         from flobc.studies.results.performance import estimate_expected_events  # noqa: PLC0415 - scipy loads slowly
 
         outcomes = self._predict(task, vector, self.parts)
-        return outcomes and estimate_expected_events(outcomes, np.concatenate(self._cohort.persons))
+        return None if outcomes is None else estimate_expected_events(outcomes, np.concatenate(self._cohort.persons))
 
     def _measure_performance(
         self, task: Task, vector: Vector, rows: Rows, min_patients: int, alone: Vector | None

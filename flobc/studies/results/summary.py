@@ -203,7 +203,8 @@ def _count_events(figures: SiteFigures) -> EventCount | None:
     else:
         return None
     if figures.performance is None:
-        return figures.expected_events and EventCount(patients, figures.expected_events.value, *bounds)
+        expected = figures.expected_events
+        return None if expected is None else EventCount(patients, expected.value, *bounds)
     ratio = figures.performance.metrics.get("observed_expected")
     return EventCount(patients, bounds[0] / ratio.model.value, *bounds) if ratio and ratio.model.value else None
 
