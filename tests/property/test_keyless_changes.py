@@ -14,7 +14,6 @@ from hashlib import sha256
 from pathlib import PurePosixPath
 
 import pytest
-from hypothesis import settings
 
 from flobc.chain.export import _write_entry
 from flobc.cli.main import main
@@ -25,6 +24,9 @@ from tests.releases.checks import flobc
 from tests.releases.sites import read_facts
 from tests.vectors.make_studies import unpacked_release
 
+pytestmark = pytest.mark.slow
+
+FORGERIES = 1000
 KINDS = ("model", "study", "export", "archive", "run")
 NAMES = ("notes.txt", ".hidden", "._genesis", "model.sig", "ignored.json", "config.json", "initial/x", "studies/x/y")
 
@@ -144,10 +146,8 @@ def is_named(name, answer):
     return name in files or files.get(f"{name.partition('.zip/')[0]}.zip") == ""
 
 
-@pytest.mark.hypothesis
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_changed_file_passes_unnamed(genuine, kind, tmp_path):
-    """The slow tests make 200 forgeries of each kind."""
     original, options = genuine[kind]
     folder = tmp_path / "received"
     write_tree(original, folder)
@@ -157,7 +157,7 @@ def test_no_changed_file_passes_unnamed(genuine, kind, tmp_path):
     # A whole genuine folder of another kind is no forgery.
     true_files = {item for tree, others in genuine.values() if others == options for item in tree.items()}
     outcomes = Counter()
-    for seed in range(2 * settings().max_examples):
+    for seed in range(FORGERIES // len(KINDS)):
         draw = random.Random(f"{kind} {seed}")
         tree = dict(original)
         while tree == original or draw.random() < 0.3:

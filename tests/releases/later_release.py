@@ -41,7 +41,7 @@ _CHANGES = (
     ("protocol/versions.py", r"PAGE_FORMAT = \d+", f"PAGE_FORMAT = {PAGE_FORMAT + 1}"),
     ("studies/page/results.html.jinja", r"<b>Purpose\.</b>", "<b>Aim of the study.</b>"),
     ("studies/page/results_plots.py", r"#[0-9a-fA-F]{6}", "#123456"),
-    ("studies/results/pooling.py", r"0\.975", "0.95"),
+    ("studies/results/pooling.py", r"0\.05", "0.1"),
 )
 
 
