@@ -69,6 +69,8 @@ class OwnData:
 
     data: Path | None
     label: str | None
+    event: str | None
+    time: str | None
     partition_by: str | None
     group_by: str | None
     split_by: str | None
@@ -85,6 +87,8 @@ class OwnData:
 
 _OWN = "your own data, without code"
 label_option = partial(option, "--label", NAME, "the column to predict")
+event_option = partial(option, "--event", text("a class", metavar="CLASS"), "the label's class that is the event")
+time_option = partial(option, "--time", NAME, "the column with the time to the event or censoring, for survival")
 partition_by_option = partial(
     option, "--partition-by", NAME, "a column such as hospital, or folder for images; each party gets whole groups"
 )
@@ -105,6 +109,8 @@ own_data_options = bundle(
     [item.name for item in dataclasses.fields(OwnData)],
     option("--data", PATH, "a table, chats, a folder with one file per party, or a folder of images", section=_OWN),
     label_option(section=_OWN),
+    event_option(section=_OWN),
+    time_option(section=_OWN),
     partition_by_option(section=_OWN),
     group_by_option(section=_OWN),
     split_by_option(section=_OWN),
@@ -130,7 +136,7 @@ own_data_options = bundle(
         section=_OWN,
     ),
     option("--image-size", text("a size", metavar="PIXELS"), "width and height to scale images to", section=_OWN),
-    option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
+    option("--schema", PATH, "the data dictionary, from flobc data describe; beside the data", section=_OWN),
     option("--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN),
 )
 """Gives a command ``own: OwnData``."""
@@ -172,6 +178,8 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         split_by=task.split_by,
         drop=task.drop,
         where=task.where,
+        event=task.event,
+        time=task.time,
         text=task.text if is_pretrained(task.model) else None,
     )
     if own.start_from is not None:
@@ -232,7 +240,7 @@ def describe_task(own: OwnData, path: str, model: str, sample: Path | None) -> T
 
     **Raises** UsageError if they contradict each other.
     """
-    names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune")
+    names = ("label", "event", "time", "partition_by", "group_by", "split_by", "class_weight", "text", "tune")
     chosen = {name: getattr(own, name) or "" for name in names}
     if sample is not None and not path.lower().endswith(CHAT_FILE) and list_chat_files(sample):
         chosen["kind"] = CHAT_KIND

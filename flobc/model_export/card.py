@@ -19,7 +19,7 @@ from flobc.chain.summary import read_header_metrics
 from flobc.chain.update_readers import describe_readers
 from flobc.config.run_parameters import describe_site_scores
 from flobc.errors import FlobcError
-from flobc.learning.data.task_uri import PREFIX, parse_data_name
+from flobc.learning.data.task_uri import PREFIX, has_time, parse_data_name
 from flobc.preparation.resolve import describe_params
 from flobc.protocol.params import PICO
 from flobc.study_proof.participation import list_study_facts
@@ -108,6 +108,11 @@ def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int
 
 def _describe_outputs(encoding: Mapping[str, Any]) -> str:
     label = encoding.get("label", encoding)
+    if has_time(encoding):
+        return (
+            f"## Outputs\n\nThe output is the logarithm of the relative hazard that {label['name']} is "
+            f"{label['event']}. Only differences between patients have a meaning; it gives no absolute risk."
+        )
     if "classes" in label:
         return f"## Outputs\n\nThe classes are, in this order: {', '.join(label['classes'])}."
     if "name" in label:

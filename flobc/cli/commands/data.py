@@ -13,11 +13,13 @@ from flobc.cli.output import Console, Table, show_value
 from flobc.cli.run_directories import require_unused
 from flobc.cli.run_options import (
     drop_option,
+    event_option,
     group_by_option,
     label_option,
     partition_by_option,
     split_by_option,
     text_option,
+    time_option,
     where_option,
 )
 from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
@@ -26,7 +28,7 @@ from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import expand_path, text, whole
 from flobc.errors import UsageError
 from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
-from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes
+from flobc.learning.data.disclosure import FEWEST_PERSONS, Persons, list_rare_classes, require_frequent_codes
 from flobc.learning.data.download import SOURCES, fetch_data_set
 from flobc.learning.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_chats, split_table
 from flobc.learning.data.mnist_files import find_image_set
@@ -46,28 +48,34 @@ def data() -> None:
 @data.command(example="data describe patients.csv --label outcome --out patients.schema.json")
 @argument("file", PATH)
 @label_option()
+@event_option()
+@time_option()
 @partition_by_option()
 @group_by_option()
 @split_by_option()
 @drop_option()
 @where_option()
 @text_option()
-@option("--out", FILE, "write the encoding to this new file")
+@option("--schema", FILE, "an edited schema, whose means and values are computed again")
+@option("--out", FILE, "write the schema to this new file")
 @option("--statistics", FILE, "write statistics for flobc data merge to this new file")
 def describe(
     file: Path,
     label: str | None,
+    event: str | None,
+    time: str | None,
     partition_by: str | None,
     group_by: str | None,
     split_by: str | None,
     drop: tuple[str, ...],
     where: tuple[str, ...],
     text: str | None,
+    schema: Path | None,
     out: Path | None,
     statistics: Path | None,
     console: Console,
 ) -> None:
-    """Show how flobc run would use a table, and write the encoding for other parties.
+    """Show how flobc run would use a table, and write the schema: its data dictionary.
 
     PATH is a table, or a folder with one file per party.
     """
@@ -82,12 +90,24 @@ def describe(
         where=where,
         text=text,
         is_partial=is_partial,
+        schema=schema,
+        event=event or "",
+        time=time or "",
+        is_draft=True,
     )
+    _describe_table(file, data_options, out, statistics, console)
+
+
+def _describe_table(
+    file: Path, data_options: DataOptions, out: Path | None, statistics: Path | None, console: Console
+) -> None:
     loaded = load_own(file, data_options)
     warnings = [*describe_left_out(file), *loaded.warnings]
-    if loaded.training is None:
+    if loaded.training is None or loaded.rows is None:
         raise UsageError(f"{file} is not a table; only tables need a schema.")
     encoding = read_encoding(loaded.encoding, str(file))
+    if statistics is not None:
+        require_frequent_codes(encoding, loaded.rows.whole, loaded.training)
     if out is not None:
         write_json(out, loaded.encoding)
         console.say(f"{out} has exact numbers and rare values; to describe private data to others, use --statistics.")

@@ -5,8 +5,9 @@ kind         recognised by                                            becomes
 ===========  =======================================================  ==============================================
 ``number``   every cell is a number, a time of day or a duration      one column, standardised
 ``date``     every cell is a date or a time                           the time, standardised, and the season
-``category`` texts that repeat                                        a column of 0 and 1 per frequent value
+``category`` texts that repeat, flags and codes                       a column of 0 and 1 per frequent value
 ``text``     the column that a pretrained model reads                 tokens, by the model's tokenizer
+``time``     the user names it: the time to the event or censoring    a part of the label
 ``unused``   empty, constant, row numbers, names, or the user's wish  nothing
 ===========  =======================================================  ==============================================
 
@@ -18,7 +19,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal, TypeVar
 
@@ -27,14 +28,22 @@ import numpy.typing as npt
 
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import Table, is_row_number_column
+from flobc.learning.data.export_conventions import (
+    CODE_NAME,
+    LIMIT,
+    MISSING,
+    NO_NUMBER,
+    PLACEHOLDER_DAYS,
+    UNDETECTED,
+    UNKNOWN,
+    split_words,
+    suspect_missing_codes,
+)
 
-Kind = Literal["number", "date", "category", "text", "unused"]
+Kind = Literal["number", "date", "category", "text", "time", "unused"]
 Numbers = npt.NDArray[np.float64]
 Result = TypeVar("Result")
 
-MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
-NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
-"""In a text column, words such as "none" are a value like any other."""
 FREE_TEXT = "different in nearly every row, as names and free text are"
 CONSTANT = "the same in every row"
 EMPTY = "empty"
@@ -46,10 +55,16 @@ _MOSTLY = 0.9
 """If this share of the cells are numbers, and there are many different ones, the other cells are mistakes."""
 _FEW = 10
 """In fewer cells, texts that do not repeat may still be categories."""
+_MOST_CODES = 8
+"""So few different whole numbers are the answers of a form. Scales from 1 to 10 and most counts have more."""
+_PER_CODE = 10
+"""With fewer cells for each value, a quantity may have few values by chance."""
+CODES = "codes"
+_WHOLE = re.compile(r"(-?\d+)(?:\.0+|,00?)")
 FEW_GAPS = 0.05
 _LARGEST = 10.0
 """Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
-_FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y")
+_FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y", "%d%b%Y", "%d-%b-%Y")
 _TIMES = ("", " %H:%M", " %H:%M:%S")
 _DAY_S = 86_400.0
 HOURS = "hours"
@@ -67,8 +82,11 @@ class Column:
     - number, date: ``mean`` and ``scale`` (a date's are in days), and whether a further column marks ``gaps``.
     - number: the ``format`` is ``hours`` for times of day and durations.
     - date: the ``format`` of :func:`datetime.strptime`, or ``iso``.
-    - category: the ``values`` that get a column each.
+    - category: the ``values`` that get a column each. With the ``format`` ``codes``, ``1.0`` is ``1`` and words such
+      as ``UNK`` are missing. Without it, cells are compared as they are written.
     - unused: the reason ``why``.
+
+    Every kind can have ``missing`` codes. ``limits`` pairs texts such as ``<10`` with the numbers that they count as.
     """
 
     name: str
@@ -79,15 +97,31 @@ class Column:
     format: str = ""
     values: tuple[str, ...] = ()
     why: str = ""
+    missing: tuple[str, ...] = ()
+    limits: tuple[tuple[str, float], ...] = ()
 
     @property
     def width(self) -> int:
         """Number of columns that the model gets for this one."""
-        own = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "unused": 0}
-        return own[self.kind] + self.gaps
+        own = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "time": 0, "unused": 0}
+        return own[self.kind] + (self.gaps and self.kind in ("number", "date"))
+
+    def to_unused(self, why: str) -> Column:
+        """Return the column as one that the model does not get. It keeps its codes, because criteria may read it."""
+        return Column(self.name, "unused", why=why, missing=self.missing, limits=self.limits)
 
     def describe(self) -> str:
         """Return for people how the column is encoded."""
+        return "; ".join([self._describe_kind(), *self.describe_codes()])
+
+    def describe_codes(self) -> list[str]:
+        """Return a phrase for the missing codes, and one for each limit."""
+        missing = [f"{' or '.join(self.missing)} as missing"] if self.missing else []
+        return [*missing, *(f"{text} as {number:g}" for text, number in self.limits)]
+
+    def _describe_kind(self) -> str:
+        if self.kind == "time":
+            return "the time to the event, or to censoring"
         marked = "; missing ones are marked" if self.gaps else ""
         if self.kind == "number":
             unit = f" {self.format}" if self.format else ""
@@ -117,24 +151,71 @@ def recognise_kind(table: Table, name: str) -> Column:
     counts = {cell: count for cell, count in Counter(cells).items() if cell.lower() not in MISSING}
     present = sum(counts.values())
     different = len(counts)
+    if (numeric := _recognise_numbers(table, name, present)) is not None:
+        return numeric
+    if written := [cell for cell in counts if cell.lower() not in NO_NUMBER]:
+        if not np.isnan(parse_hours(written)).any():
+            return Column(name, "number", format=HOURS)
+        if (cell_format := _find_format(table, name, written)) is not None:
+            return guess_codes(Column(name, "date", format=cell_format), table)
+    if present >= _FEW and different > present * (_MOSTLY if different <= MAX_VALUES else 0.5):
+        return Column(name, "unused", why=FREE_TEXT)
+    return Column(name, "category", format=CODES)
+
+
+def _recognise_numbers(table: Table, name: str, present: int) -> Column | None:
+    """Return a column of quantities or of row numbers, or None for any other. ``present`` cells are not missing."""
+    cells = table.columns[name]
     numbers = parse_numbers(cells, table.decimal)
-    wrong = _find_wrong(cells, numbers)
-    if not wrong:
-        is_key = not np.isnan(numbers).any() and is_row_number_column(name, numbers)
-        return Column(name, "unused", why="numbers the rows") if is_key else Column(name, "number")
-    if len(wrong) <= (1 - _MOSTLY) * present and different - len({cells[row] for row in wrong}) > 10:
+    values = np.unique(numbers[~np.isnan(numbers)])
+    plain = Column(name, "number")
+    if not len(values):
+        return plain if all(cell.lower() in UNKNOWN for cell in set(cells)) else None
+    if not np.isnan(numbers).any() and is_row_number_column(name, numbers):
+        return Column(name, "unused", why="numbers the rows")
+    if _are_codes(name, values, present):
+        return None
+    if len(values) <= _FEW and _parse_column(plain, table)[1]:
+        return None
+    column = guess_codes(plain, table)
+    wrong = _parse_column(column, table)[1]
+    if 0 < len(wrong) <= (1 - _MOSTLY) * present:
         raise DataError(
             f"{table.locate(wrong[0])} has {cells[wrong[0]]!r} in column {name!r}, where nearly all other values are "
             "numbers; correct it, or leave it empty."
         )
-    if not _find_wrong(cells, parse_hours(cells)):
-        return Column(name, "number", format=HOURS)
-    cell_format = _find_format(table, name, [cell for cell in counts if cell.lower() not in NO_NUMBER])
-    if cell_format is not None:
-        return Column(name, "date", format=cell_format)
-    if present >= _FEW and different > present * (_MOSTLY if different <= MAX_VALUES else 0.5):
-        return Column(name, "unused", why=FREE_TEXT)
-    return Column(name, "category")
+    return None if wrong else column
+
+
+def _are_codes(name: str, values: Numbers, present: int) -> bool:
+    words = split_words(name)
+    if CODE_NAME.fullmatch(words) or set(values.tolist()) <= {0, 1}:
+        return True
+    most = MAX_VALUES if words.endswith(" id") else _MOST_CODES
+    return len(values) <= min(most, present / _PER_CODE) and not (values % 1).any()
+
+
+def guess_codes(column: Column, table: Table) -> Column:
+    """Return a column of numbers or dates with the missing codes and the limits that its cells suggest."""
+    cells = table.columns[column.name]
+    words = sorted({cells[row] for row in _parse_column(column, table)[1]})
+    # A text with a digit, such as "12 H", has a value that would be lost. Many different texts are no codes.
+    words = [word for word in words if len(words) <= _FEW and not re.search(r"\d", word)]
+    limits = {cell: _substitute_limit(cell, table.decimal) for cell in set(cells) if LIMIT.match(cell)}
+    limits = {cell: number for cell, number in limits.items() if not np.isnan(number)}
+    limits |= dict.fromkeys(filter(UNDETECTED.fullmatch, words), 0.0)
+    missing = (*suspect_codes(column, table), *(word for word in words if word not in limits))
+    return replace(column, missing=missing, limits=tuple(sorted(limits.items())))
+
+
+def suspect_codes(column: Column, table: Table) -> list[str]:
+    """Return the numbers or dates that look like missing codes, but that the column reads as values."""
+    cells = table.columns[column.name]
+    if column.kind == "date":
+        is_placeholder = np.isin(np.floor(_parse_column(column, table)[0]), parse_dates(PLACEHOLDER_DAYS, "iso"))
+        return sorted({cells[row] for row in np.flatnonzero(is_placeholder).tolist()})
+    numbers = parse_numbers(cells, table.decimal)[~mark_declared_missing(column, table)]
+    return [f"{code:.15g}" for code in suspect_missing_codes(numbers)]
 
 
 def find_text_column(table: Table, names: Sequence[str]) -> str:
@@ -159,23 +240,33 @@ def _is_mostly(cells: Sequence[str], pattern: re.Pattern[str]) -> bool:
 
 def fit(column: Column, table: Table) -> Column:
     """Return the column with the values that the encoding takes from ``table``, which holds only training data."""
-    cells = table.columns[column.name]
     if column.kind == "category":
-        counts: Counter[str] = Counter()
-        for cell, count in Counter(cells).items():
-            counts[normalise(cell)] += count
+        counts = Counter(read_categories(column, table))
         frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
-        return Column(column.name, "category", values=tuple(sorted(frequent)))
-    if column.kind in ("text", "unused"):
+        return replace(column, mean=0.0, scale=1.0, gaps=False, values=tuple(sorted(frequent)), why="")
+    if column.kind in ("text", "time", "unused"):
         return column
     numbers = read_numbers(column, table)
     known = numbers[~np.isnan(numbers)]
     if len(known) == 0:
-        return Column(column.name, "unused", why=f"{EMPTY} in the training data")
+        return column.to_unused(f"{EMPTY} in the training data")
     # six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding
     mean, scale = (float(f"{value:.6g}") for value in (known.mean(), known.std()))
     gaps = len(numbers) - len(known) > FEW_GAPS * len(numbers)
-    return Column(column.name, column.kind, mean, scale or 1.0, gaps, column.format)
+    return replace(column, mean=mean, scale=scale or 1.0, gaps=gaps, values=(), why="")
+
+
+def refit(column: Column, table: Table) -> Column:
+    """Like :func:`fit`, for a column that a user has edited. A category keeps the values that the user has left."""
+    if column.kind in ("number", "date"):
+        default = "iso" if column.kind == "date" else ""
+        return fit(replace(column, format=default) if column.format in ("", CODES) else column, table)
+    if column.kind != "category":
+        return replace(column, mean=0.0, scale=1.0, gaps=False, values=())
+    if not column.values:
+        return fit(replace(column, format=CODES), table)
+    values = dict.fromkeys("" if value in column.missing else value for value in column.values)
+    return replace(fit(column, table), values=tuple(values))
 
 
 def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
@@ -185,7 +276,7 @@ def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
     if column.kind == "category":
         indices = {value: index for index, value in enumerate(column.values)}
         one_hot = np.zeros((len(table), len(indices) + 1), dtype=np.float32)
-        chosen = map_cells(table.columns[column.name], lambda cell: indices.get(normalise(cell), len(indices)))
+        chosen = [indices.get(value, len(indices)) for value in read_categories(column, table)]
         one_hot[np.arange(len(table)), chosen] = 1.0  # the last column is for unknown values, and is dropped
         return one_hot[:, :-1]
     numbers = read_numbers(column, table)
@@ -200,13 +291,16 @@ def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
 
 def count_changes(column: Column, table: Table) -> dict[str, int]:
     """Return how many cells :func:`encode` changes, by a description of the change. **Raises** DataError."""
-    if column.kind in ("text", "unused"):
+    if column.kind in ("text", "time", "unused"):
         return {}
     if column.kind == "category":
-        unknown = map_cells(table.columns[column.name], lambda cell: normalise(cell) not in column.values)
+        unknown = map_cells(read_categories(column, table), lambda value: value not in column.values)
         return {"rare or new categories, ignored": sum(unknown)}
     distances = np.abs(read_numbers(column, table) - column.mean) / column.scale
+    limits = dict(column.limits)
+    is_limit = map_cells(table.columns[column.name], lambda cell: cell in limits or bool(LIMIT.match(cell)))
     return {
+        "results beyond a limit of detection, replaced by a number": int((~np.isnan(distances[is_limit])).sum()),
         "missing values, replaced by the mean": int(np.isnan(distances).sum()),
         f"outliers, cut at {_LARGEST:g} standard deviations": int((distances > _LARGEST).sum()),
     }
@@ -217,8 +311,45 @@ def normalise(cell: str) -> str:
     return "" if cell.lower() in MISSING else cell
 
 
+def mark_declared_missing(column: Column, table: Table) -> npt.NDArray[np.bool_]:
+    """Return which cells have one of the column's missing codes. ``999.0`` is ``999``. **Shapes**: (N,)."""
+    cells = table.columns[column.name]
+    if not column.missing:
+        return np.zeros(len(cells), dtype=bool)
+    texts = {code.casefold() for code in column.missing}
+    is_text = np.array(map_cells(cells, lambda cell: cell.casefold() in texts), dtype=bool)
+    return is_text | np.isin(parse_numbers(cells, table.decimal), parse_numbers(column.missing))
+
+
+def read_categories(column: Column, table: Table) -> list[str]:
+    """Return the value of each cell of a category, and an empty text where it is missing."""
+
+    def read(cell: str) -> str:
+        if column.format != CODES or cell in column.values:
+            return normalise(cell)
+        whole = _WHOLE.fullmatch(cell)
+        return "" if cell.lower() in UNKNOWN else whole[1] if whole else cell
+
+    values = map_cells(table.columns[column.name], read)
+    for row in np.flatnonzero(mark_declared_missing(column, table)).tolist():
+        values[row] = ""
+    return values
+
+
 def read_numbers(column: Column, table: Table) -> Numbers:
     """Return a column's numbers, or its times in days; NaN where they are missing. **Raises** DataError."""
+    numbers, wrong = _parse_column(column, table)
+    for row in wrong:
+        expected = "time" if column.format == HOURS else "date" if column.kind == "date" else "number"
+        raise DataError(
+            f"{table.locate(row)} has {table.columns[column.name][row]!r} in column {column.name!r}, not a {expected}; "
+            'correct it, or list it in the schema under "missing" or "limits".'
+        )
+    return numbers
+
+
+def _parse_column(column: Column, table: Table) -> tuple[Numbers, list[int]]:
+    """Return the result of :func:`read_numbers`, and the rows that cannot be read."""
     cells = table.columns[column.name]
     if column.format == HOURS:
         numbers = parse_hours(cells)
@@ -226,12 +357,38 @@ def read_numbers(column: Column, table: Table) -> Numbers:
         numbers = parse_dates(cells, column.format)
     else:
         numbers = parse_numbers(cells, table.decimal)
-    for row in _find_wrong(cells, numbers):
-        raise DataError(
-            f"{table.locate(row)} has {cells[row]!r} in column {column.name!r}, not a "
-            f"{'time' if column.format == HOURS else column.kind}; correct it, or leave it empty."
-        )
-    return numbers
+        rows = np.flatnonzero(np.isnan(numbers)).tolist()
+        numbers[rows] = _parse_each([cells[row] for row in rows], lambda cell: _substitute_limit(cell, table.decimal))
+    if limits := {_fold_limit(text): number for text, number in column.limits}:
+        declared = _parse_each(cells, lambda cell: limits.get(_fold_limit(cell), np.nan))
+        numbers = np.where(np.isnan(declared), numbers, declared)
+    is_missing = mark_declared_missing(column, table)
+    numbers[is_missing] = np.nan
+    return numbers, [row for row in _find_wrong(cells, numbers) if not is_missing[row]]
+
+
+def _fold_limit(text: str) -> str:
+    """Return one spelling for ``<5``, ``< 5`` and ``<5.0``."""
+    return re.sub(r"\s|(?<=\d)(\.0+|,00?)$", "", text.casefold())
+
+
+def parse_limit(cell: str, decimal: str) -> tuple[str, float]:
+    """Return the sign and the number of a result such as ``<10``. The number is NaN for any other cell."""
+    match = LIMIT.fullmatch(cell)
+    if match is None:
+        return "", np.nan
+    return match[1].replace("≤", "<=").replace("≥", ">="), float(parse_numbers([match[2]], decimal)[0])
+
+
+def _substitute_limit(cell: str, decimal: str) -> float:
+    """Return half of a positive lower limit (Hornung and Reed 1990), or else the limit itself."""
+    sign, limit = parse_limit(cell, decimal)
+    return limit / 2 if sign.startswith("<") and limit > 0 else limit
+
+
+def list_declared_limits(column: Column) -> tuple[tuple[str, float], ...]:
+    """Return the limits that would be read differently if the column did not list them."""
+    return tuple(pair for pair in column.limits if all(_substitute_limit(pair[0], sign) != pair[1] for sign in ".,"))
 
 
 def _find_wrong(cells: Sequence[str], numbers: Numbers) -> list[int]:

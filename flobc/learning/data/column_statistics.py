@@ -19,20 +19,24 @@ import numpy as np
 
 from flobc.errors import DataError
 from flobc.learning.data.column_encoding import (
+    CODES,
     CONSTANT,
     EMPTY,
     FEW_GAPS,
     GROUPED,
     MAX_VALUES,
     Column,
-    normalise,
+    list_declared_limits,
+    parse_numbers,
+    read_categories,
     read_numbers,
     recognise_kind,
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import Persons, winsorise
+from flobc.learning.data.export_conventions import guess_event
 from flobc.learning.data.schema_checks import Spread, compare_numbers, compare_values, shorten
-from flobc.learning.data.table_encoding import Label, TableEncoding
+from flobc.learning.data.table_encoding import Label, TableEncoding, read_encoding
 
 FORMAT = "flobc-statistics-1"
 _DOMINANCE = 0.9
@@ -50,6 +54,9 @@ class _Summary:
     mean: float
     variance: float
     values: Mapping[str, int]
+    missing: tuple[str, ...]
+    limits: Mapping[str, float]
+    event: str
 
 
 _Party = tuple[_Summary, dict[str, _Summary], list[str]]
@@ -60,12 +67,13 @@ def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, An
     """Return the statistics of a party's training rows as JSON data. ``encoding`` is the party's own."""
     label = encoding.label
     persons = Persons(training, encoding)
+    event = {"event": label.event} if label.event else {}
     return {
         "format": FORMAT,
         "rows": len(training),
         **({"split_by": encoding.split_by} if encoding.split_by else {}),
         "classes": list(label.classes),
-        "label": _summarise(Column(label.name, "unused" if label.classes else "number"), persons),
+        "label": _summarise(label.column.to_unused("") if label.classes else label.column, persons) | event,
         "columns": [_summarise(column, persons) for column in encoding.columns],
     }
 
@@ -73,11 +81,15 @@ def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, An
 def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
     table = persons.table
     if column.why == CONSTANT:  # it may differ at other parties
-        column = recognise_kind(table, column.name)
+        column = replace(recognise_kind(table, column.name), missing=column.missing, limits=column.limits)
     summary: dict[str, Any] = {"name": column.name, "kind": column.kind, "format": column.format, "why": column.why}
+    if column.missing:
+        summary["missing"] = list(column.missing)
+    if limits := list_declared_limits(column):
+        summary["limits"] = dict(limits)
     if column.kind == "category":
-        counts = Counter(map(normalise, table.columns[column.name]))
-        rare = persons.find_rare(map(normalise, table.columns[column.name]))
+        counts = Counter(read_categories(column, table))
+        rare = persons.find_rare(read_categories(column, table))
         summary["values"] = {value: count for value, count in sorted(counts.items()) if value not in rare}
     elif column.kind in ("number", "date"):
         numbers = read_numbers(column, table)
@@ -115,13 +127,19 @@ def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
             f"Every {merged.name} of these parties is {classes[0]!r}, so there is nothing to learn; add the statistics "
             "of a party with another class."
         )
-    label_encoding = Label(merged.name, classes) if classes else Label(merged.name, (), merged.mean, merged.scale)
+    outcome = Label(merged.name, classes, merged.mean, merged.scale, missing=merged.missing, limits=merged.limits)
+    events = {label.event: label.file for label, _, _ in parties if label.event}
+    if len(events) > 1:
+        raise DataError(f"{' and '.join(events.values())} have different events; give all the same --event.")
     inputs = [_merge([columns[name] for _, columns, _ in parties]) for name in sorted(parties[0][1])]
     _require_one_grouping([part for _, columns, _ in parties for part in columns.values()])
     warnings = _compare_classes(parties) if classes else _compare(merged, [label for label, _, _ in parties])
     for column in inputs:
         warnings += _compare(column, [columns[column.name] for _, columns, _ in parties])
-    return TableEncoding(label_encoding, tuple(inputs), split_by), shorten(warnings)
+    if len(classes) == 2 or any(column.kind == "time" for column in inputs):
+        outcome = outcome.with_event(next(iter(events), guess_event(classes)))
+    encoding = TableEncoding(outcome, tuple(inputs), split_by)
+    return read_encoding(encoding.to_json(), "The merged schema"), shorten(warnings)
 
 
 def _require_one_grouping(parts: Sequence[_Summary]) -> None:
@@ -146,7 +164,7 @@ def _compare_classes(parties: Sequence[_Party]) -> list[str]:
 
 def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
     """Return the warnings that the parties' tables would get in one folder, as far as statistics show the reason."""
-    largest_first = sorted(parts, key=lambda part: -part.rows)
+    largest_first = sorted(_align_kinds(parts), key=lambda part: -part.rows)
     # Without values, a column is either empty or too rare to be reported.
     known = [part for part in largest_first if part.count or part.values or part.column.why.startswith(EMPTY)]
     if column.kind == "category":
@@ -184,6 +202,35 @@ def _merge_classes(by_file: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
 
 
 def _merge(parts: Sequence[_Summary]) -> Column:
+    """Return the encoding of one column, with the missing codes and limits of all parties."""
+    name = parts[0].column.name
+    if len({part.column.kind == "time" for part in parts}) > 1:
+        raise DataError(f"Only some parties have {name!r} as the time to the event; give all the same --time.")
+    limits = sorted({pair for part in parts for pair in part.limits.items()})
+    if len(dict(limits)) < len(limits):
+        raise DataError(f"The parties count a limit of {name!r} as different numbers; give all the same --schema.")
+    missing = sorted({code for part in parts for code in part.missing})
+    return replace(_merge_values(_align_kinds(parts)), missing=tuple(missing), limits=tuple(limits))
+
+
+def _align_kinds(parts: Sequence[_Summary]) -> Sequence[_Summary]:
+    """Take codes for numbers if another party has numbers. A count has few different values at a small party."""
+    return list(map(_to_numbers, parts)) if any(part.column.kind == "number" for part in parts) else parts
+
+
+def _to_numbers(part: _Summary) -> _Summary:
+    counts = {value: count for value, count in part.values.items() if value and count > 0}
+    numbers = parse_numbers(list(counts))
+    if part.column.kind != "category" or not counts or np.isnan(numbers).any():
+        return part
+    weights = list(counts.values())
+    mean = float(np.average(numbers, weights=weights))
+    variance = float(np.average((numbers - mean) ** 2, weights=weights))
+    count = part.rows - part.values.get("", 0)
+    return replace(part, column=Column(part.column.name, "number"), count=count, mean=mean, variance=variance)
+
+
+def _merge_values(parts: Sequence[_Summary]) -> Column:
     """Return the encoding of one column. If any party does not learn from it, or groups by it, all do the same."""
     filled = [part for part in parts if not part.column.why.startswith(EMPTY)] or parts
     first = filled[0]
@@ -192,7 +239,7 @@ def _merge(parts: Sequence[_Summary]) -> Column:
             return part.column
     for part in filled:
         if part.column != first.column:
-            kinds = [f"{each.column.kind} {each.column.format}".strip() for each in (first, part)]
+            kinds = [f"{each.column.kind} {each.column.format}".removesuffix(CODES).strip() for each in (first, part)]
             raise DataError(
                 f"The column {first.column.name!r} is a {kinds[0]} in {first.file}, but a {kinds[1]} in {part.file}; "
                 "write it in the same way, or leave it out with --drop."
@@ -201,7 +248,7 @@ def _merge(parts: Sequence[_Summary]) -> Column:
         counts = sum((Counter(part.values) for part in parts), Counter[str]())
         frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
         return replace(first.column, values=tuple(sorted(frequent)))
-    return first.column if first.column.kind == "text" else _merge_numbers(first.column, parts)
+    return first.column if first.column.kind in ("text", "time") else _merge_numbers(first.column, parts)
 
 
 def _merge_numbers(column: Column, parts: Sequence[_Summary]) -> Column:
@@ -233,11 +280,14 @@ def _read(path: Path, name: str) -> tuple[_Party, str]:
 
 
 def _read_summary(file: str, rows: int, item: Mapping[str, Any]) -> _Summary:
-    column = Column(str(item["name"]), item["kind"], format=str(item["format"]), why=str(item["why"]))
+    cell_format = CODES if item["kind"] == "category" else str(item["format"])  # 1.0.0 wrote none
+    column = Column(str(item["name"]), item["kind"], format=cell_format, why=str(item["why"]))
     values = {value: int(count) for value, count in item.get("values", {}).items()}
     count = int(item.get("count", 0))
     mean = float(item.get("mean", 0))
     variance = float(item.get("variance", 0))
     if count < 0 or variance < 0 or not np.isfinite(mean + variance):
         raise ValueError(f"the column {column.name!r} has impossible values")
-    return _Summary(file, column, int(rows), count, mean, variance, values)
+    missing = tuple(map(str, item.get("missing", ())))
+    limits = {text: float(number) for text, number in item.get("limits", {}).items()}
+    return _Summary(file, column, int(rows), count, mean, variance, values, missing, limits, str(item.get("event", "")))

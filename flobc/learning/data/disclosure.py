@@ -16,7 +16,17 @@ from typing import TypeVar
 import numpy as np
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import CONSTANT, EMPTY, Column, Numbers, fit, normalise, read_numbers
+from flobc.learning.data.column_encoding import (
+    CONSTANT,
+    EMPTY,
+    Column,
+    Numbers,
+    fit,
+    list_declared_limits,
+    normalise,
+    read_categories,
+    read_numbers,
+)
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.table_encoding import Label, TableEncoding
@@ -129,6 +139,35 @@ def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
     return sorted(persons.find_rare(classes[each] for each in encoding.encode_labels(persons.table))) if classes else []
 
 
+def _list_rare_codes(column: Column, table: Table, person_column: str, min_patients: int) -> list[str]:
+    """Return the words among a column's missing codes and limits that some persons have, but too few.
+
+    A guess takes them from the cells, so they may be remarks about one person. It takes no number but the usual codes.
+    """
+    words = [text for text in (*column.missing, *dict(column.limits)) if any(map(str.isalpha, text))]
+    if not words or column.name not in table.columns:
+        return []
+    pairs = set(zip(table.columns[column.name], identify_persons(table, person_column).tolist(), strict=True))
+    counts = Counter(cell for cell, _ in pairs)
+    return [word for word in words if 0 < counts[word] < min_patients]
+
+
+def require_frequent_codes(
+    encoding: TableEncoding, whole: Table, included: Table, min_patients: int = FEWEST_PERSONS
+) -> None:
+    """Check that no column has rare codes. They cannot be left out, because their cells need them.
+
+    **Raises** DataError.
+    """
+    person_column = Persons(included, encoding).column
+    for column in (encoding.label.column, *encoding.columns):
+        for word in _list_rare_codes(column, whole, person_column, min_patients):
+            raise DataError(
+                f"Fewer than {min_patients} persons in {whole.name} have {word!r} in column {column.name!r}, so the "
+                "list of its codes would reveal them; correct or empty these cells."
+            )
+
+
 def is_derived_from(encoding: TableEncoding, training: Table) -> bool:
     """Return whether a schema, perhaps edited, was evidently made from these rows.
 
@@ -154,19 +193,25 @@ def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
         counts = persons.count(label.classes[each] for each in encoding.encode_labels(persons.table))
         rare = sorted(name for name in label.classes if counts[name] < persons.min_patients)
         require_frequent_classes(persons.table.name, rare, persons.min_patients)
-        return label
-    target = _protect(Column(label.name, "number"), persons)
+        return replace(label, mean=0.0, scale=1.0)
+    target = _protect(label.column, persons)
     if not target.width:
         raise DataError(f"{persons.table.name} has too few persons to describe {label.name!r} without revealing one.")
-    return Label(label.name, (), target.mean, target.scale)
+    return replace(label, mean=target.mean, scale=target.scale, limits=target.limits)
 
 
 def _protect(column: Column, persons: Persons) -> Column:
-    hidden = Column(column.name, "unused", why=_TOO_FEW)
+    column = replace(column, limits=list_declared_limits(column))  # one person may have the ">89"
+    # After a user has changed a column's kind, it still has the exact entries of its former kind.
+    if column.kind not in ("number", "date"):
+        column = replace(column, mean=0.0, scale=1.0, gaps=False)
+    if column.kind != "category":
+        column = replace(column, values=())
+    hidden = column.to_unused(_TOO_FEW)
     if not column.width:
         return hidden if column.why.startswith((EMPTY, CONSTANT)) else column  # so that none and few look the same
     if column.kind == "category":
-        cells = list(map(normalise, persons.table.columns[column.name]))
+        cells = read_categories(column, persons.table)
         counts = persons.count(cells)
         values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
         is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients

@@ -3,14 +3,29 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.column_encoding import Column, normalise, parse_dates, parse_numbers, read_numbers
+from flobc.learning.data.column_encoding import (
+    CODES,
+    Column,
+    Numbers,
+    map_cells,
+    parse_dates,
+    parse_limit,
+    parse_numbers,
+    read_categories,
+    read_numbers,
+    recognise_kind,
+    suspect_codes,
+)
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.export_conventions import NO_NUMBER
+from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.task_uri import parse_criterion
 from flobc.text.did_you_mean import suggest
 
@@ -18,8 +33,10 @@ _EQUALITIES = {"=": operator.eq, "==": operator.eq, "!=": operator.ne}
 _COMPARISONS = {**_EQUALITIES, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 
 
-def select_eligible(table: Table, where: Sequence[str]) -> tuple[Table, list[int]]:
+def select_eligible(table: Table, where: Sequence[str], schema: TableEncoding | None = None) -> tuple[Table, list[int]]:
     """Return a table of the rows that meet all criteria, and their places. A missing value meets no criterion.
+
+    Cells are read as the ``schema`` says. A result such as ``<10`` meets a comparison if all its possible values do.
 
     **Raises** UsageError for a malformed criterion; DataError if it does not fit the table, or no row remains.
 
@@ -28,29 +45,66 @@ def select_eligible(table: Table, where: Sequence[str]) -> tuple[Table, list[int
     [2]
     """
     is_eligible = np.ones(len(table), dtype=bool)
+    columns = {column.name: column for column in (*schema.columns, schema.label.column)} if schema else {}
     for criterion in where:
-        is_eligible &= _compare(table, criterion)
+        is_eligible &= _compare(table, criterion, columns)
     rows = np.flatnonzero(is_eligible).tolist()
     if where and not rows:
         raise DataError(f"No row of {table.name} has {' and '.join(where)}; check the spelling and units of --where.")
     return table if len(rows) == len(table) else table.select(rows), rows
 
 
-def _compare(table: Table, criterion: str) -> npt.NDArray[np.bool_]:
+def guess_compared_columns(table: Table, where: Sequence[str]) -> tuple[Column, ...]:
+    """Return the columns that the criteria read, with their likely codes, for a table without a schema."""
+    columns = {}
+    for name, sign, _ in map(parse_criterion, where):
+        if name in table.columns and sign not in ("=", "=="):  # no missing code equals a real value
+            column = recognise_kind(table, name)
+            is_ordered = column.kind == "category" and sign != "!="
+            columns[name] = replace(column, missing=tuple(suspect_codes(column, table))) if is_ordered else column
+    return tuple(columns.values())
+
+
+def _compare(table: Table, criterion: str, columns: Mapping[str, Column]) -> npt.NDArray[np.bool_]:
     name, sign, value = parse_criterion(criterion)
     if name not in table.columns:
         raise DataError(f"{table.name} has no column {name!r}{suggest(name, table.columns)} Correct --where.")
     cells = table.columns[name]
+    column = columns.get(name, Column(name, "unused"))
     compare = _COMPARISONS[sign]
     limit = parse_numbers([value])[0]
     if sign in _EQUALITIES:
         is_equal = (np.array(cells) == value) | (parse_numbers(cells, table.decimal) == limit)
-        return np.asarray(compare(is_equal, True) & np.array([bool(normalise(cell)) for cell in cells]))
+        return np.asarray(compare(is_equal, True) & _mark_known(column, table, value))
     if not np.isnan(limit):
-        return np.asarray(compare(read_numbers(Column(name, "number"), table), limit))
+        lowest, highest = _read_ranges(replace(column, kind="number"), table)
+        return np.asarray(compare(lowest, limit) & compare(highest, limit))
     day = parse_dates([value], "iso")[0]
     if np.isnan(day):
         raise UsageError(f"--where {criterion!r} needs a number after {sign}, or a date such as 2024-12-31.")
-    days = read_numbers(Column(name, "date", format="iso"), table)
+    days = read_numbers(column if column.kind == "date" else replace(column, kind="date", format="iso"), table)
     # "Until 31 December" includes the evening of that day.
     return np.asarray(compare(days if ":" in value else np.floor(days), day))
+
+
+def _mark_known(column: Column, table: Table, named: str) -> npt.NDArray[np.bool_]:
+    """Return which cells are not missing. A word such as "unknown" is a value if the criterion has ``named`` it."""
+    cell_format = column.format if column.kind == "category" else CODES
+    values = read_categories(replace(column, format=cell_format, values=(*column.values, named)), table)
+    absent = NO_NUMBER if column.kind in ("number", "date", "time") else {""}
+    return np.array([value.lower() not in absent for value in values])
+
+
+def _read_ranges(column: Column, table: Table) -> tuple[Numbers, Numbers]:
+    """Return the lowest and the highest value that each cell can stand for. **Shapes**: (N,) each."""
+    lowest = read_numbers(column, table)
+    highest = lowest.copy()
+    limits = map_cells(table.columns[column.name], lambda cell: parse_limit(cell, table.decimal))
+    for row, (sign, limit) in enumerate(limits):
+        if not sign or np.isnan(limit + lowest[row]):
+            continue
+        # A concentration below its limit of detection is not negative.
+        far = np.inf if sign.startswith(">") else 0.0 if limit > 0 else -np.inf
+        near = limit if sign.endswith("=") else float(np.nextafter(limit, far))
+        lowest[row], highest[row] = sorted((near, far))
+    return lowest, highest

@@ -19,9 +19,10 @@ import numpy.typing as npt
 
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS, Chat, ChatLine, read_chats, read_field
-from flobc.learning.data.column_encoding import GROUPED
+from flobc.learning.data.column_encoding import GROUPED, HOURS, Column, guess_codes, parse_numbers, recognise_kind
 from flobc.learning.data.csv_tables import Table, join_tables, write_table
-from flobc.learning.data.eligibility import select_eligible
+from flobc.learning.data.eligibility import guess_compared_columns, select_eligible
+from flobc.learning.data.guess_checks import list_questions, require_no_questions
 from flobc.learning.data.image_folder import (
     PARTS,
     ImageFile,
@@ -58,19 +59,23 @@ from flobc.learning.data.repeated_ids import (
 from flobc.learning.data.schema_checks import (
     compare_files,
     compare_with_schema,
+    describe_suspected_codes,
     require_same_spelling,
     require_trained_classes,
 )
 from flobc.learning.data.table_encoding import (
+    Label,
     TableEncoding,
+    choose_event,
     choose_text_column,
-    describe_numbers_as_classes,
     drop_unlabelled,
     fit_encoding,
+    guess_label,
     is_fitted_to,
     read_encoding,
     recognise_columns,
     recognise_label,
+    refit_encoding,
 )
 from flobc.learning.data.task_uri import CHAT_FILE, TaskUri, is_pretrained, resolve
 from flobc.learning.data.time_order import describe_periods, describe_time_order, divide_by_time, read_times
@@ -110,7 +115,9 @@ class DataOptions:
     Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
     ``drop``; an item may be several names with commas between them. A table that ``is_partial`` only contributes to
     a common schema, so it may have a single class. ``split_by`` is a time column; the newest rows are tested.
-    Only rows that meet all criteria in ``where`` are used.
+    Only rows that meet all criteria in ``where`` are used. ``event`` is a class of the label, and ``time`` the column
+    with the time to it. If the result ``is_draft`` of a schema, which the user will read, doubtful guesses are
+    warnings instead of errors, and a given ``schema`` is fitted again.
 
     For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
     converts an RGB Pillow image to the model's input. ``encoding`` is an existing model's, which the data gets.
@@ -128,6 +135,9 @@ class DataOptions:
     encode_picture: Callable[[Any], npt.NDArray[np.float32]] | None = None
     split_by: str = ""
     where: tuple[str, ...] = ()
+    event: str = ""
+    time: str = ""
+    is_draft: bool = False
 
 
 def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
@@ -142,6 +152,8 @@ def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
         text=task.text if is_pretrained(task.model) else None,
         split_by=task.split_by,
         where=task.where,
+        event=task.event,
+        time=task.time,
     )
 
 
@@ -265,6 +277,8 @@ def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
         ("--split-by", data_options.split_by),
         ("--drop", data_options.drop),
         ("--where", data_options.where),
+        ("--event", data_options.event),
+        ("--time", data_options.time),
         ("--text", data_options.text),
     ):
         if value:
@@ -408,39 +422,43 @@ def _load_table(
     if data_options.size:
         raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
     schema = _find_schema(whole, data_options)
-    name = data_options.label or (schema.label.name if schema else "label" if "label" in whole.columns else "")
-    eligible, rows_eligible = select_eligible(whole, data_options.where)
-    table, labelled = drop_unlabelled(eligible, name)
+    known = schema or _guess_outcome(whole, data_options)
+    label = known.label
+    name = label.name
+    eligible, rows_eligible = select_eligible(whole, data_options.where, known)
+    table, labelled = drop_unlabelled(eligible, label, known.time)
     rows_kept = np.array(rows_eligible)[labelled]
     all_groups = _find_groups(whole, data_options.partition_by)
     all_groups = np.array(whole.files) if by_file and all_groups is None else all_groups
     groups = None if all_groups is None else all_groups[rows_kept]
     given = None if given is None else given[rows_kept]
     excluded = _list_excluded(table, name, data_options, schema)
-    label = recognise_label(table, name, is_partial=data_options.is_partial) if schema is None else schema.label
     # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
     labels = TableEncoding(label, ()).encode_labels(table)
     group_by, warnings = _choose_grouping(table, data_options.group_by, schema)
     split_by = data_options.split_by or (schema.split_by if schema else "")
-    chosen = replace(data_options, label=name, group_by=group_by, split_by=split_by)
+    chosen = replace(
+        data_options, label=name, group_by=group_by, split_by=split_by, time=known.time.name if known.time else ""
+    )
     rows, division, doubts = _divide_table(table, chosen, labels, groups, given)
     warnings += doubts
+    training = table.select(rows[0].tolist())
     if schema is None:
         require_same_spelling(table, label, labels)
         if given is not None:
             require_trained_classes(table, label, labels, rows[0], rows[1:])
-        unused = {data_options.partition_by: "says whose data it is", **excluded}
-        text = data_options.text
-        columns = (
-            recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
-        )
-        schema = replace(fit_encoding(label, columns, table.select(rows[0].tolist())), split_by=split_by)
-        warnings += describe_numbers_as_classes(table, label) + compare_files(table, schema, labels)
+        columns = _guess_columns(table, known, data_options, excluded)
+        schema = replace(fit_encoding(label, columns, training), split_by=split_by)
+        questions = list_questions(whole, table, schema)
+        require_no_questions([] if data_options.is_draft else questions)
+        warnings += questions + compare_files(table, schema, labels)
     elif data_options.text and data_options.text != schema.text:
         raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
     else:
+        schema = refit_encoding(schema, training) if data_options.is_draft else schema
         origin = "the schema" if data_options.schema else "the model's first data"
         warnings += _compare_with_known(table, schema, origin, labels, rows[0])
+        warnings += describe_suspected_codes(table, schema, data_options.where)
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = build_splits(parts, rows, groups)
     notes = (*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division)
@@ -451,14 +469,56 @@ def _load_table(
     places = TableRows(
         whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, data_options.where
     )
-    return LoadedData(splits, schema.to_json(), notes, tuple(warnings), table.select(rows[0].tolist()), places)
+    return LoadedData(splits, schema.to_json(), notes, tuple(warnings), training, places)
+
+
+def _guess_outcome(whole: Table, options: DataOptions) -> TableEncoding:
+    """Return the part of a schema that decides which rows are included: the label, its time, and what criteria read."""
+    name = options.label or ("label" if "label" in whole.columns else "")
+    columns = {column.name: column for column in guess_compared_columns(whole, options.where)}
+    if options.time:
+        if options.time not in whole.columns:
+            raise DataError(
+                f"{whole.name} has no column {options.time!r}{suggest(options.time, whole.columns)} Correct --time."
+            )
+        if options.time in (name, options.partition_by) or options.text is not None:
+            raise DataError("--time needs a column of its own, and a model that is not pretrained; correct it.")
+        written = recognise_kind(whole, options.time)
+        if written.kind == "date":
+            raise DataError(f"The column {options.time!r} has dates; give --time a duration, such as days since entry.")
+        time = Column(options.time, "time", format=HOURS if written.format == HOURS else "")
+        columns[options.time] = guess_codes(time, whole)
+    known = TableEncoding(Label(""), tuple(columns.values()))
+    label = guess_label(select_eligible(whole, options.where, known)[0], name, is_partial=options.is_partial)
+    label = choose_event(label, options.event, has_time=bool(options.time), is_partial=options.is_partial)
+    return replace(known, label=label)
+
+
+def _guess_columns(
+    table: Table, known: TableEncoding, options: DataOptions, excluded: Mapping[str, str]
+) -> list[Column]:
+    """Return what each column holds. It keeps the codes that are ``known``, so that a schema includes the same rows."""
+    name = known.label.name
+    unused = {options.partition_by: "says whose data it is", **excluded}
+    text = options.text
+    guessed = recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
+    columns = {column.name: column for column in guessed}
+    for first in known.columns:
+        if first.kind == "time":
+            columns[first.name] = first
+        elif (column := columns.get(first.name)) is not None:
+            # Criteria can leave so few different ages that they look like codes.
+            base = first if column.kind == "category" and first.kind == "number" else column
+            missing = tuple(dict.fromkeys((*first.missing, *column.missing)))
+            columns[first.name] = replace(base, missing=missing, limits=first.limits or column.limits)
+    return list(columns.values())
 
 
 def _divide_table(
     table: Table, options: DataOptions, labels: npt.NDArray[Any], groups: Names | None, given: Names | None
 ) -> tuple[list[Indices], list[str], list[str]]:
     """Return the rows for training, validation and test, notes on how they were chosen, and warnings."""
-    others = [column for column in table.columns if column not in (options.label, options.partition_by)]
+    others = [column for column in table.columns if column not in (options.label, options.time, options.partition_by)]
     notes = []
     warnings = []
     if options.split_by:
@@ -470,6 +530,8 @@ def _divide_table(
         rows = _divide_persons(table, options.group_by, labels, groups, given)
     else:
         rows = divide(labels, groups, given)
+    if options.time:
+        rows = list(map(shuffle_for_survival, rows))
     if options.group_by:
         persons = number_persons(table, options.group_by)
         train, validation, test = (len(np.unique(persons[part])) for part in rows)
@@ -483,10 +545,17 @@ def _divide_table(
     return rows, notes, warnings
 
 
+def shuffle_for_survival(rows: Indices) -> Indices:
+    """Return the rows in a fixed random order. Cox's loss compares neighbours, and tables are often sorted by time."""
+    return np.random.default_rng(0).permutation(rows)
+
+
 def _divide_periods(table: Table, options: DataOptions, given: Names | None) -> tuple[list[Indices], str]:
     """Return the rows of each part by time, and a note. With ``group_by``, a person's first row decides."""
-    if options.split_by == options.label:
-        raise DataError(f"The column {options.label!r} of {table.name} is the label; give --split-by another column.")
+    if options.split_by in (options.label, options.time):
+        raise DataError(
+            f"The column {options.split_by!r} of {table.name} is the label; give --split-by another column."
+        )
     times = read_times(table, options.split_by)
     deciding = times
     if options.group_by:
@@ -528,7 +597,7 @@ def _compare_with_known(
 
 def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
     """Return the encoding that a schema or an existing model prescribes, or None. **Raises** DataError."""
-    schema = None if data_options.schema is None else read_schema(data_options.schema)
+    schema = None if data_options.schema is None else read_schema(data_options.schema, is_draft=data_options.is_draft)
     if data_options.encoding is not None:
         if data_options.encoding.get("format") == ARRAYS:
             raise DataError(f"{table.name} is a table, but the model was trained on images or arrays; give it those.")
@@ -538,7 +607,15 @@ def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | Non
         schema = known
     if schema is not None and data_options.label not in ("", schema.label.name):
         raise DataError(f"The encoding predicts {schema.label.name!r}, not {data_options.label!r}; leave out --label.")
+    if schema is not None:
+        require_same_outcome(schema, data_options.event, data_options.time)
     return schema
+
+
+def require_same_outcome(schema: TableEncoding, event: str, time: str) -> None:
+    """Check that ``--event`` and ``--time``, if they are given, agree with a schema. **Raises** DataError."""
+    if event not in ("", *schema.label.classes[-1:]) or time not in ("", schema.time and schema.time.name):
+        raise DataError(f"The schema predicts {schema.describe_outcome()}; edit it, and leave out --event and --time.")
 
 
 def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: TableEncoding | None) -> dict[str, str]:
@@ -560,7 +637,7 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
                 f"{table.name} has no column {name!r}{suggest(name, table.columns)} Give {option} one of: "
                 f"{', '.join(list(table.columns)[:20])}."
             )
-        if name == label:
+        if name in (label, data_options.time):
             raise DataError(f"The column {name!r} of {table.name} is the label; give {option} another column.")
         if name in inputs:
             raise DataError(
@@ -588,12 +665,24 @@ def _divide_persons(
     return list_rows(persons, parts)
 
 
-def read_schema(path: Path) -> TableEncoding:
-    """Return the encoding in a file that ``flobc data describe`` wrote. **Raises** DataError."""
+def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
+    """Return the encoding in a file that ``flobc data describe`` wrote. A draft will be fitted again.
+
+    **Raises** DataError.
+    """
     try:
-        return read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
+        schema = read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
     except (OSError, ValueError) as error:
         raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
+    for column in () if is_draft else schema.columns:
+        has_moments = (column.mean, column.scale) != (0, 1)
+        lacks_values = column.kind == "category" and not column.values and (has_moments or column.why)
+        if lacks_values or (column.kind == "number" and column.values and not has_moments):
+            raise DataError(
+                f"{path.name} has no {'values' if lacks_values else 'mean and scale'} for the {column.kind} "
+                f"{column.name!r}; add them with: flobc data describe TABLE --schema {path.name} --out NEW.json"
+            )
+    return schema
 
 
 def build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
@@ -617,7 +706,14 @@ def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels:
     count = "1 class" if len(label.classes) == 1 else f"{len(label.classes)} classes"
     what = f"{count} ({', '.join(label.classes[:5])}{', ...' if len(label.classes) > 5 else ''})"
     notes = [f"{whole.name}: {len(table)} examples; predicts {label.name}, {what if label.classes else 'a number'}"]
-    share, frequent = find_most_frequent(labels) if label.classes else (0.0, 0)
+    if encoding.time is not None:
+        events = np.count_nonzero(labels == len(label.classes) - 1)
+        notes = [f"{whole.name}: {len(table)} examples, {events} events; predicts {encoding.describe_outcome()}"]
+    elif len(label.classes) == 2:
+        notes.append(f"the event is {label.classes[1]!r}{'' if label.event else ', by its place; --event chooses it'}")
+    if coded := [column.name for column in encoding.columns if _has_numbered_values(column)]:
+        notes.append(f"codes, not quantities: {', '.join(coded[:10])}{', ...' if len(coded) > 10 else ''}")
+    share, frequent = find_most_frequent(labels) if label.classes and encoding.time is None else (0.0, 0)
     if share > UNBALANCED:
         notes.append(
             f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
@@ -626,11 +722,17 @@ def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels:
     if encoding.text is not None:
         notes.append(f"the model reads the column {encoding.text}")
     if len(table) < len(whole):
-        notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}")
+        timed = f" or {encoding.time.name}" if encoding.time else ""
+        notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}{timed}")
     unused = [
         f"{column.name} ({column.why})" for column in encoding.columns if column.why and column.name in table.columns
     ]
     return [*notes, f"not learnt from: {', '.join(unused)}"] if unused else notes
+
+
+def _has_numbered_values(column: Column) -> bool:
+    """Two values give the same model as a category and as a number."""
+    return column.kind == "category" and np.isfinite(parse_numbers(column.values)).sum() > 2
 
 
 def find_most_frequent(labels: npt.NDArray[Any]) -> tuple[float, int]:
@@ -651,8 +753,10 @@ def split_table(
     require_new(out)
     whole = read_any_table(source)
     name = data_options.label or "label"
-    table, _ = drop_unlabelled(whole, name)
-    labels = TableEncoding(recognise_label(table, name), ()).encode_labels(table)
+    # Rows with a word such as "unknown" stay, because a schema may make it a class.
+    is_number = not guess_label(whole, name).classes
+    table, _ = drop_unlabelled(whole, Label(name, () if is_number else tuple(set(whole.columns[name]))))
+    labels = TableEncoding(Label(name) if is_number else recognise_label(table, name), ()).encode_labels(table)
     groups = _find_groups(table, data_options.partition_by)
     if data_options.group_by:
         _list_excluded(table, name, data_options, None)

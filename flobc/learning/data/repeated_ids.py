@@ -14,14 +14,16 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import FEW_GAPS, FREE_TEXT, GROUPED, MISSING, Column, normalise, parse_numbers
+from flobc.learning.data.column_encoding import FEW_GAPS, FREE_TEXT, GROUPED, Column, normalise, parse_numbers
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.export_conventions import MISSING, split_words
 from flobc.learning.task_api.task import Indices
 
 _PERSON = "patient|subject|participant|person|user|customer|client|member|speaker|student|employee|donor"
 _KEY = "id|uuid|guid|hash|nr|no|nbr|num|number|code|key|name"
 _PERSON_NAME = re.compile(rf"({_PERSON}) ?({_KEY})?|(pat|pt|u?subj) ?({_KEY})|mrn|pid|uid")
-_ID_NAME = re.compile(r"(.* )?(id|uuid|guid)|id .*")
+_ID_NAME = re.compile(r"(.* )?(?<!concept )(id|uuid|guid)|id .*")
+"""OMOP's concept ids name diagnoses and the like, and no persons."""
 _ID_OR_NAME = re.compile(rf"{_ID_NAME.pattern}|.* (nr|no|number)|pseudonym|(full |last |sur)?name")
 _FEWEST_PERSONS = 5
 _FEWEST_IDS = 10
@@ -117,7 +119,7 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
         and sum(not normalise(cell) for cell in table.columns[column.name]) <= FEW_GAPS * len(table)
         and (
             column.why == FREE_TEXT
-            or _ID_OR_NAME.fullmatch(_split_words(column.name))
+            or _ID_OR_NAME.fullmatch(split_words(column.name))
             or _is_repeated_id(table, column.name, labels)
         )
     ]
@@ -126,18 +128,14 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
 
 def _names_persons(name: str, different: int) -> bool:
     """A column such as ``student`` may also hold yes and no, but ``student_id`` cannot."""
-    match = _PERSON_NAME.fullmatch(_split_words(name))
+    match = _PERSON_NAME.fullmatch(split_words(name))
     return match is not None and (match[0] != match[1] or different >= _FEWEST_PERSONS)
-
-
-def _split_words(name: str) -> str:
-    return " ".join(re.findall(r"[a-z0-9]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
 
 
 def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     cells = table.columns[name]
     values = sorted(set(cells))
-    words = _split_words(name)
+    words = split_words(name)
     is_person = _PERSON_NAME.fullmatch(words) is not None
     is_named = is_person or _ID_NAME.fullmatch(words) is not None
     fewest = _FEWEST_PERSONS if is_person else _FEWEST_IDS if is_named else _FEWEST_UNNAMED

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf, sqrt
 from typing import Any
 
@@ -18,9 +18,17 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import MAX_VALUES, Column, Numbers, map_cells, normalise, read_numbers
+from flobc.learning.data.column_encoding import (
+    MAX_VALUES,
+    Column,
+    Numbers,
+    read_categories,
+    read_numbers,
+    suspect_codes,
+)
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.table_encoding import Label, TableEncoding
+from flobc.learning.data.task_uri import parse_criterion
 from flobc.learning.task_api.task import Indices
 
 _FEWEST_ROWS = 20
@@ -106,7 +114,7 @@ def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any
         )
     for column in _list_columns(table, encoding):
         if column.kind == "category":
-            warnings += compare_values(column.name, _count(map_cells(table.columns[column.name], normalise), files))
+            warnings += compare_values(column.name, _count(read_categories(column, table), files))
         else:
             warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files))
     return shorten(warnings)
@@ -124,7 +132,7 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
             reference = Spread(name, column.mean, column.scale)
             warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files), reference)
             continue
-        cells = map_cells(table.columns[column.name], normalise)
+        cells = read_categories(column, table)
         limit = _UNKNOWN if len(column.values) < MAX_VALUES else _NEARLY_ALL
         for file, rows in files.items():
             counts = Counter(cells[row] for row in rows)
@@ -135,6 +143,30 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
                     "The model ignores unknown values; use the same codes."
                 )
     return shorten(warnings)
+
+
+def find_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[str] = ()) -> Iterator[Column]:
+    """Yield each column that is read as a quantity but seems to have undeclared codes, with these as ``missing``."""
+    ordered = [name for name, sign, _ in map(parse_criterion, where) if sign[0] in "<>"]
+    columns = {name: Column(name, "unused") for name in ordered}
+    columns |= {column.name: column for column in (*encoding.columns, encoding.label.column)}
+    for name, column in columns.items():
+        is_read = name in table.columns and (column.kind in ("number", "date", "time") or name in ordered)
+        if is_read and (codes := suspect_codes(column, table)):
+            yield replace(column, missing=tuple(codes))
+
+
+def describe_suspected_code(table: Table, column: Column) -> str:
+    """Return the warning for a result of :func:`find_suspected_codes`."""
+    return (
+        f"{table.name} has {_show(column.missing)} in column {column.name!r}, which looks like a missing code but "
+        'counts as a value; if it is one, empty these cells, or list it in the schema under "missing".'
+    )
+
+
+def describe_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[str] = ()) -> list[str]:
+    """Return a warning for each column that seems to have missing codes which the encoding lacks (RESULTS-21)."""
+    return shorten([describe_suspected_code(table, each) for each in find_suspected_codes(table, encoding, where)])
 
 
 def _list_files(table: Table) -> dict[str, list[int]]:
@@ -148,7 +180,7 @@ def _list_files(table: Table) -> dict[str, list[int]]:
 def _list_columns(table: Table, encoding: TableEncoding) -> list[Column]:
     """Return the categories and numbers, with a label that is a number. Dates differ between files by nature."""
     label = encoding.label
-    target = () if label.classes else (Column(label.name, "number", label.mean, label.scale),)
+    target = () if label.classes else (label.column,)
     columns = (*target, *encoding.columns)
     return [column for column in columns if column.kind in ("category", "number") and column.name in table.columns]
 

@@ -1,37 +1,45 @@
 """The encoding of a table: how its columns become the numbers that a model learns from.
 
 All parties of a chain must encode their data in the same way. The encoding is therefore computed once, from training
-data, and has a canonical text, whose digest is part of the genesis.
+data, and has a canonical text, whose digest is part of the genesis. As a file it is the *schema*: the data
+dictionary, which a user can edit (`flobc docs data-dictionary`).
 """
 
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import Any, get_args
 
 import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
 from flobc.learning.data.column_encoding import (
+    CODES,
     FREE_TEXT,
     GROUPED,
-    MISSING,
-    NO_NUMBER,
     Column,
+    Kind,
     count_changes,
     encode,
     find_text_column,
     fit,
+    guess_codes,
     map_cells,
+    mark_declared_missing,
     normalise,
     parse_numbers,
+    read_numbers,
     recognise,
+    refit,
+    suspect_codes,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.export_conventions import LIMIT, MISSING, NO_NUMBER, REVERSED_NAME, UNKNOWN, guess_event
 from flobc.learning.data.task_uri import TEXT_MODEL
 from flobc.learning.task_api.task import Examples
 from flobc.text.did_you_mean import suggest
@@ -47,12 +55,29 @@ FORMAT = "flobc-table-1"
 
 @dataclass(frozen=True)
 class Label:
-    """The column to predict: one of ``classes``, or if there are none a number, which is standardised."""
+    """The column to predict: one of ``classes``, or if there are none a number, which is standardised.
+
+    The ``event`` is the last class. ``missing`` and ``limits`` are as for any column.
+    """
 
     name: str
     classes: tuple[str, ...] = ()
     mean: float = 0.0
     scale: float = 1.0
+    event: str = ""
+    missing: tuple[str, ...] = ()
+    limits: tuple[tuple[str, float], ...] = ()
+
+    @property
+    def column(self) -> Column:
+        """The label as a column, to read its cells with."""
+        number = Column(self.name, "number", self.mean, self.scale, missing=self.missing, limits=self.limits)
+        return replace(number, kind="category", format=CODES, values=self.classes) if self.classes else number
+
+    def with_event(self, event: str) -> Label:
+        """Return the label with this class as its event. An empty text changes nothing."""
+        others = (name for name in self.classes if name != event)
+        return replace(self, classes=(*others, event), event=event) if event else self
 
 
 @dataclass(frozen=True)
@@ -79,6 +104,22 @@ class TableEncoding:
         return next((column.name for column in self.columns if column.kind == "text"), None)
 
     @property
+    def time(self) -> Column | None:
+        """The column with the time to the event or to censoring, if the model predicts survival."""
+        return next((column for column in self.columns if column.kind == "time"), None)
+
+    def describe_outcome(self) -> str:
+        """Return what the model predicts, with the event and its time."""
+        label = self.label
+        event = f", with the event {label.classes[-1]!r}" if label.event or len(label.classes) == 2 else ""
+        return f"{label.name}{event}{f' at the time {self.time.name}' if self.time else ''}"
+
+    def describe_codes(self) -> str:
+        """Return the missing codes and the limits of all columns, or an empty text if there are none."""
+        codes = {column.name: column.describe_codes() for column in (self.label.column, *self.columns)}
+        return "; ".join(f"in {name}, {' and '.join(phrases)}" for name, phrases in codes.items() if phrases)
+
+    @property
     def group_by(self) -> str:
         """The name of the column whose rows with one value stay in one part, or an empty text."""
         return next((column.name for column in self.columns if column.why == GROUPED), "")
@@ -89,12 +130,7 @@ class TableEncoding:
         **Shapes**: (N, width) numbers, or (N,) texts. **Raises** DataError if a column is missing or holds
         something else.
         """
-        for name in self.inputs:
-            if name not in table.columns:
-                raise DataError(
-                    f"{table.name} has no column {name!r}{suggest(name, table.columns)} The model needs "
-                    "the columns with which it was trained."
-                )
+        _require_columns(table, self.inputs)
         if self.text is not None:
             return np.array(table.columns[self.text], dtype=np.dtypes.StringDType())
         return np.column_stack([encode(column, table) for column in self.columns if column.width])
@@ -117,7 +153,7 @@ class TableEncoding:
         cells = table.columns[self.label.name]
         label = self.label
         if not label.classes:
-            numbers = parse_numbers(cells, table.decimal)
+            numbers = read_numbers(label.column, table)
             for row in np.flatnonzero(np.isnan(numbers)).tolist():
                 raise DataError(
                     f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model predicts a number; "
@@ -130,13 +166,27 @@ class TableEncoding:
             if value not in indices:
                 raise DataError(
                     f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
-                    f"{', '.join(label.classes[:10])}; correct it, or begin a chain that knows it."
+                    f"{', '.join(label.classes[:10])}; correct it, or begin a chain whose schema has it as a class "
+                    "or as missing."
                 )
         return np.array([indices[value] for value in values], dtype=np.int64)
 
+    def encode_outcomes(self, table: Table) -> npt.NDArray[Any]:
+        """Like :meth:`encode_labels`, but for survival return (N, 2): the time, and 1 for the event or else 0."""
+        labels = self.encode_labels(table)
+        if self.time is None:
+            return labels
+        times = read_numbers(self.time, table)
+        for row in np.flatnonzero(times < 0).tolist():
+            raise DataError(
+                f"{table.locate(row)} has the negative time {times[row]:g} in column {self.time.name!r}; correct it, "
+                'or list it in the schema under "missing".'
+            )
+        return np.column_stack([times, labels == len(self.label.classes) - 1]).astype(np.float32)
+
     def encode_examples(self, table: Table) -> Examples:
         """Return the examples of a table."""
-        return Examples(self.encode(table), self.encode_labels(table))
+        return Examples(self.encode(table), self.encode_outcomes(table))
 
     def to_json(self) -> dict[str, Any]:
         """Return the encoding as JSON data. Fields with their default value are left out."""
@@ -148,6 +198,15 @@ class TableEncoding:
         }
 
 
+def _require_columns(table: Table, names: Sequence[str]) -> None:
+    for name in names:
+        if name not in table.columns:
+            raise DataError(
+                f"{table.name} has no column {name!r}{suggest(name, table.columns)} The model needs "
+                "the columns with which it was trained."
+            )
+
+
 def read_encoding(data: Any, name: str) -> TableEncoding:
     """Return the encoding that ``to_json`` wrote. ``name`` is the file's, for messages. **Raises** DataError."""
     try:
@@ -155,43 +214,151 @@ def read_encoding(data: Any, name: str) -> TableEncoding:
             raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
         columns = tuple(_unpack(Column, item) for item in data["columns"])
         label = _unpack(Label, data["label"])
-        texts = (label.name, *label.classes, *(text for each in columns for text in (each.name, *each.values)))
-        if not all(isinstance(text, str) for text in texts):
-            raise ValueError("its names, classes and values must be texts")
-        return TableEncoding(label, columns, data.get("split_by", ""))
-    except (KeyError, TypeError, ValueError) as error:
+        _validate_dictionary(label, columns)
+        return TableEncoding(label.with_event(label.event), columns, data.get("split_by", ""))
+    except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
         raise DataError(
             f"{name} is not an encoding of a table ({error}); write one with: flobc data describe"
         ) from error
 
 
+def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
+    """Check that the entries, which a user may have edited, fit together. **Raises** ValueError."""
+    for column in (label.column, *columns):
+        if column.kind not in get_args(Kind):
+            raise ValueError(f"the kind of {column.name!r} is {column.kind!r}, not one of {', '.join(get_args(Kind))}")
+        if column.scale == 0 and column.kind in ("number", "date"):
+            raise ValueError(f"the scale of {column.name!r} is 0")
+    if label.event and label.event not in label.classes:
+        raise ValueError(f"the event {label.event!r} is not among the classes of {label.name!r}")
+    for name in sorted(set(label.classes) & set(label.missing)):
+        raise ValueError(f"{name!r} is both a class and a missing code of {label.name!r}")
+    times = [column.name for column in columns if column.kind == "time"]
+    if times and (len(times) > 1 or not label.event or any(column.kind == "text" for column in columns)):
+        raise ValueError('survival needs one column of the kind time, none of the kind text, and the label\'s "event"')
+    if times and [each.name for each in (label.column, *columns)].count(times[0]) > 1:
+        raise ValueError(f"the time {times[0]!r} is listed twice")
+    if label.event and not times and len(label.classes) > 2:
+        raise ValueError("an event needs a label with two classes, or a column of the kind time")
+
+
 def _pack(item: Label | Column) -> dict[str, Any]:
     values = {field.name: getattr(item, field.name) for field in dataclasses.fields(item)}
-    return {
+    packed = {
         field.name: list(value) if isinstance(value := values[field.name], tuple) else value
         for field in dataclasses.fields(item)
         if values[field.name] != field.default
     }
+    return {**packed, "limits": dict(item.limits)} if item.limits else packed
 
 
 def _unpack(kind: type[Any], data: dict[str, Any]) -> Any:
-    return kind(**{name: tuple(value) if isinstance(value, list) else value for name, value in data.items()})
+    known = [field.name for field in dataclasses.fields(kind)]
+    for key in sorted(data.keys() - known):
+        raise ValueError(f"{data['name']!r} has the entry {key!r}, which is not one of {', '.join(known)}")
+    return kind(**{key: _unpack_entry(data["name"], key, value) for key, value in data.items()})
 
 
-def drop_unlabelled(table: Table, label: str) -> tuple[Table, list[int]]:
-    """Return a table of the rows that have a label, and their places. **Raises** DataError if there are none."""
-    if label not in table.columns:
+def _unpack_entry(name: str, key: str, value: Any) -> Any:
+    def require(is_valid: bool, expected: str) -> None:
+        if not is_valid:
+            raise ValueError(f'"{key}" of {name!r} must be {expected}')
+
+    if key == "limits":
+        require(isinstance(value, dict) and all(map(_is_number, value.values())), 'like {"<10": 5}')
+        # Otherwise a proposer could give one age a weight that shows in the mean.
+        require(bool(np.isnan(parse_numbers(list(value), ",")).all()), "texts such as <10, and no plain numbers")
+        return tuple(sorted(value.items()))
+    if key in ("classes", "values", "missing"):
+        require(isinstance(value, list), "a list")
+        texts = tuple(map(_name_code, value))
+        require(all(isinstance(text, str) for text in texts), "texts or numbers")
+        return texts
+    value = _name_code(value) if key == "event" else value
+    if key in ("mean", "scale"):
+        require(_is_number(value), "a number")
+    elif key == "gaps":
+        require(value in (True, False), "true or false")
+    else:
+        require(isinstance(value, str), "a text")
+    return value
+
+
+def _is_number(value: Any) -> bool:
+    return type(value) in (int, float) and math.isfinite(value)
+
+
+def _name_code(value: Any) -> Any:
+    return f"{value:.15g}" if _is_number(value) else value
+
+
+def drop_unlabelled(table: Table, label: Label, time: Column | None = None) -> tuple[Table, list[int]]:
+    """Return a table of the rows that have a label, and a ``time`` if one is given, and their places.
+
+    **Raises** DataError if there are none.
+    """
+    name = label.name
+    if name not in table.columns:
         names = ", ".join(list(table.columns)[:20])
-        wanted = f"no column {label!r}{suggest(label, table.columns)}" if label else "several columns."
+        wanted = f"no column {name!r}{suggest(name, table.columns)}" if name else "several columns."
         raise DataError(f"{table.name} has {wanted} Name the column to predict with --label, one of: {names}.")
-    cells = map_cells(table.columns[label], str.lower)
-    numbers = parse_numbers(table.columns[label], table.decimal)
-    is_number = all(cells[row] in NO_NUMBER for row in np.flatnonzero(np.isnan(numbers)).tolist())
-    absent = NO_NUMBER if is_number else MISSING  # "none" can be a class, but not a number
-    rows = [row for row, cell in enumerate(cells) if cell not in absent]
+    is_absent = _mark_unlabelled(table, label)
+    if time is not None and not is_absent.all():
+        name = time.name
+        _require_columns(table, [name])
+        is_absent |= np.isnan(read_numbers(time, table))
+    rows = np.flatnonzero(~is_absent).tolist()
     if not rows:
-        raise DataError(f"The column {label!r} of {table.name} is empty, so there is nothing to learn; choose another.")
+        raise DataError(f"The column {name!r} of {table.name} is empty, so there is nothing to learn; choose another.")
     return table if len(rows) == len(table) else table.select(rows), rows
+
+
+def _mark_unlabelled(table: Table, label: Label) -> npt.NDArray[np.bool_]:
+    cells = table.columns[label.name]
+    is_declared = mark_declared_missing(label.column, table)
+    is_text = np.isnan(parse_numbers(cells, table.decimal))
+    texts = {cells[row] for row in np.flatnonzero(is_text & ~is_declared).tolist()}
+    is_number = not is_text.all() and all(text.lower() in NO_NUMBER or LIMIT.match(text) for text in texts)
+    words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
+    absent = {text for text in texts if text.lower() in (MISSING if text in label.classes else words)}
+    return is_declared | np.array([cell in absent for cell in cells], dtype=bool)
+
+
+def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
+    """Like :func:`recognise_label`, for a table whose label may have missing codes and limits."""
+    table, _ = drop_unlabelled(table, Label(name))
+    cells = table.columns[name]
+    plain = Column(name, "number")
+    if _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal)):
+        column = guess_codes(plain, table)
+    else:
+        column = replace(plain, missing=tuple(suspect_codes(plain, table)))
+    coded = Label(name, missing=column.missing, limits=column.limits)
+    if coded.limits:
+        return coded
+    return replace(
+        coded, classes=recognise_label(drop_unlabelled(table, coded)[0], name, is_partial=is_partial).classes
+    )
+
+
+def choose_event(label: Label, event: str, *, has_time: bool, is_partial: bool = False) -> Label:
+    """Return the label with the ``event`` that the user names, or else with the one that its classes suggest.
+
+    **Raises** DataError if the label has no such class, or survival would rest on a guess (RESULTS-22).
+    """
+    if not event and not has_time:
+        return label.with_event(guess_event(label.classes))
+    if not label.classes or (len(label.classes) > 2 and not has_time):
+        raise DataError(
+            f"The label {label.name!r} has {len(label.classes) or 'no'} classes, so it does not say whether an event "
+            "happened; give --label a column with two classes, and for survival give the duration to --time."
+        )
+    if not event and not REVERSED_NAME.search(label.name):
+        event = guess_event(label.classes)
+    if event not in label.classes and not (event and is_partial and len(label.classes) == 1):
+        problem = f"has no class {event!r}" if event else "does not show which class is the event"
+        raise DataError(f"The label {label.name!r} {problem}; give --event one of: {', '.join(label.classes[:10])}.")
+    return label.with_event(event)
 
 
 def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
@@ -224,12 +391,13 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
 
 
 def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
-    """Return a warning if the label has classes only because of the texts among its numbers."""
+    """Return a question if the label has classes only because of the texts among its numbers."""
     cells = table.columns[label.name]
     return [
         f"{table.locate(row)} has the {label.name} {cells[row]!r}, so each number in this column is learnt as a class, "
-        f"{len(label.classes)} classes in all; to predict a number, replace all such texts."
+        f"{len(label.classes)} classes in all; are they classes, as guessed?"
         for row in _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal))[:1]
+        if label.classes
     ]
 
 
@@ -296,8 +464,18 @@ def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> Ta
         raise DataError(
             f"{training.name} has no column to learn {label.name} from{unused}. {advice}, or choose another --label."
         )
-    if not label.classes:
-        targets = parse_numbers(training.columns[label.name], training.decimal)
-        mean, scale = (float(f"{value:.6g}") for value in (targets.mean(), targets.std()))
-        label = Label(label.name, (), mean, scale or 1.0)
-    return TableEncoding(label, fitted)
+    return TableEncoding(_fit_label(label, training), fitted)
+
+
+def refit_encoding(edited: TableEncoding, training: Table) -> TableEncoding:
+    """Return a schema that a user has edited, with the means, scales and values that follow. **Raises** DataError."""
+    _require_columns(training, [column.name for column in edited.columns if column.kind != "unused"])
+    columns = tuple(refit(column, training) for column in edited.columns)
+    return replace(edited, label=_fit_label(edited.label, training), columns=columns)
+
+
+def _fit_label(label: Label, training: Table) -> Label:
+    if label.classes:
+        return label
+    fitted = fit(label.column, training)
+    return replace(label, mean=fitted.mean, scale=fitted.scale)

@@ -27,7 +27,7 @@ CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 CHAT_FILE = ".jsonl"
 CHAT_KIND = "chats"
 _BASES = ("float32", "bfloat16", "4bit")
-_NOT_FOR_CHATS = ("label", "schema", "size", "drop", "class_weight", "text", "split_by", "where")
+_NOT_FOR_CHATS = ("label", "schema", "size", "drop", "class_weight", "text", "split_by", "where", "event", "time")
 ALL_WEIGHTS = "all"
 TUNINGS = ("lora", ALL_WEIGHTS)
 """The values of ``tune``. The first is the default."""
@@ -83,6 +83,8 @@ class TaskUri:
     """A file or folder, and the options of the task. All of them are empty by default.
 
     - ``label``: the column to predict.
+    - ``event``: the label's class that is the event.
+    - ``time``: the column with the time to the event or to censoring. The model then predicts survival.
     - ``partition_by``: the column that says whose data a row is.
     - ``schema``: a file with the encoding of the columns (``flobc data describe``).
     - ``size``: the size of images in pixels.
@@ -113,6 +115,8 @@ class TaskUri:
     split_by: str = ""
     where: tuple[str, ...] = ()
     kind: str = ""
+    event: str = ""
+    time: str = ""
 
     def __post_init__(self) -> None:
         for criterion in self.where:
@@ -167,9 +171,14 @@ def format_encoding(encoding: Mapping[str, Any]) -> bytes:
     return json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
 
 
+def has_time(encoding: Mapping[str, Any]) -> bool:
+    """Return whether a model for this encoding predicts survival."""
+    return any(column["kind"] == "time" for column in encoding.get("columns", ()))
+
+
 def list_classes(encoding: Mapping[str, Any]) -> list[str]:
-    """Return the classes that a model for this encoding tells apart. There are none if it predicts a number."""
-    return list(encoding.get("label", encoding).get("classes", ()))
+    """Return the classes that a model for this encoding tells apart. There are none for a number, or for survival."""
+    return [] if has_time(encoding) else list(encoding.get("label", encoding).get("classes", ()))
 
 
 def require_private_encoding(options: TaskUri) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -59,7 +60,7 @@ def _parse_times(table: Table, name: str) -> Numbers:
             return parse_dates(cells, form)
     column = recognise_kind(table, name)
     if column.kind in ("date", "number"):
-        return read_numbers(column, table)
+        return read_numbers(replace(column, missing=()), table)  # only the schema can confirm a missing code
     return parse_numbers(cells, table.decimal)  # row numbers are not numeric inputs, but they have an order
 
 

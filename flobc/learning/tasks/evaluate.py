@@ -14,17 +14,22 @@ from torch import nn
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS, read_chats, read_field
 from flobc.learning.data.image_folder import list_folder, list_image_warnings
-from flobc.learning.data.loader import describe_left_out, list_chat_files, number_classes, read_tables
-from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.loader import (
+    describe_left_out,
+    list_chat_files,
+    number_classes,
+    read_tables,
+    shuffle_for_survival,
+)
+from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_codes
 from flobc.learning.data.site_results import measure_all
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
-from flobc.learning.data.task_uri import list_classes
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Examples, Splits, concatenate
 from flobc.learning.tasks.chat_tuning import ExportedChatModel
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.exported_model import ExportedModel
-from flobc.learning.tasks.own_data import choose_metrics
+from flobc.learning.tasks.own_data import choose_metrics, choose_objective
 from flobc.learning.tasks.training_overlap import Training, find_overlap
 
 logger = logging.getLogger(__name__)
@@ -57,9 +62,8 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
         scored, sites = _score_tables(exported, data, site_column)
     else:
         scored, sites = _score_pictures(exported, data, site_column)
-    classes = list_classes(exported.encoding)
     metrics, notes = choose_metrics(exported.encoding, scored.labels)
-    loss = "cross_entropy" if classes else "mse"
+    loss = choose_objective(exported.encoding)
     task = TorchTask(model.name, _Passing, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
     vector = task.initial_vector(0)
     overlap = find_overlap(exported, training, data)
@@ -104,11 +108,14 @@ def _score_tables(
         if name not in table.columns:
             raise DataError(f"{table.name} has no column {name!r}; it has {', '.join(list(table.columns)[:20])}.")
     count = len(table)
-    table, _ = drop_unlabelled(table, encoding.label.name)
+    table, _ = drop_unlabelled(table, encoding.label, encoding.time)
     if len(table) < count:
-        logger.warning("left out: %d rows without %s", count - len(table), encoding.label.name)
-    scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_labels(table))
-    changes = encoding.describe_changes(table)
+        timed = f" or {encoding.time.name}" if encoding.time else ""
+        logger.warning("left out: %d rows without %s%s", count - len(table), encoding.label.name, timed)
+    if encoding.time is not None:
+        table = table.select(shuffle_for_survival(np.arange(len(table))).tolist())
+    scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_outcomes(table))
+    changes = describe_suspected_codes(table, encoding) + encoding.describe_changes(table)
     for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data") + changes:
         logger.warning("%s", warning)
     if site_column:

@@ -44,6 +44,7 @@ from flobc.learning.data.task_uri import (
     TUNINGS,
     TaskUri,
     format_encoding,
+    has_time,
     is_pretrained,
     list_classes,
     require_private_encoding,
@@ -51,7 +52,7 @@ from flobc.learning.data.task_uri import (
 )
 from flobc.learning.frameworks.pytorch.batches import Batch
 from flobc.learning.frameworks.pytorch.model_factory import find_other_frozen, read_vector
-from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES
+from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES, Objective
 from flobc.learning.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.capabilities import Suggestions
@@ -78,6 +79,7 @@ from flobc.learning.tasks.rare_classes import (
     compute_class_weights,
     describe_missed_classes,
 )
+from flobc.learning.tasks.survival import CONCORDANCE, COX
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.text.did_you_mean import suggest
 
@@ -153,7 +155,8 @@ class DataTask(TorchTask):
 
     def get_chain_metric(self) -> ChainMetric:
         """Return the first metric of :func:`choose_metrics`, for which the encoding suffices."""
-        return ACCURACY if list_classes(self.get_encoding()) else R2
+        encoding = self.get_encoding()
+        return CONCORDANCE if has_time(encoding) else ACCURACY if list_classes(encoding) else R2
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
         """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
@@ -202,6 +205,11 @@ class DataTask(TorchTask):
 
         A pretrained model prepares each image or chat by itself.
         """
+        if self._options.time or (self._options.schema and has_time(self.get_encoding())):
+            raise UsageError(
+                "Survival cannot be trained with differential privacy, because Cox's loss compares patients with each "
+                "other; predict the event within a fixed time instead, or train without privacy."
+            )
         if not is_pretrained(self._options.model) or "columns" in self.get_encoding():
             require_private_encoding(self._options)
         super().require_gradients()
@@ -223,7 +231,7 @@ class DataTask(TorchTask):
         encoding = self.get_encoding()
         classes = list_classes(encoding)
         labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
-        self._set_objective(classes, labels)
+        self._set_objective(encoding, labels)
         if has_text(encoding):
             return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
         return Examples({"pixel_values": np.random.default_rng(0).normal(size=(2, *encoding["shape"]))}, labels)
@@ -247,12 +255,11 @@ class DataTask(TorchTask):
                     logger.warning("%s", warning)
             self._data = replace(data, training=None, rows=None)
             self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
-            classes = list_classes(data.encoding)
             labels = data.splits.train.labels
             self.metrics, notes = choose_metrics(data.encoding, labels)
             self._notes = (
                 *data.notes,
-                *self._set_objective(classes, labels),
+                *self._set_objective(data.encoding, labels),
                 *notes,
                 *self._describe_start(),
             )
@@ -267,11 +274,12 @@ class DataTask(TorchTask):
         """Read the loaded table again, or return None for other data. Its texts are too large to keep in each node."""
         return None if self._table is None else load_own(*self._table).rows
 
-    def _set_objective(self, classes: Sequence[str], labels: Array) -> list[str]:
+    def _set_objective(self, encoding: Mapping[str, Any], labels: Array) -> list[str]:
         """Choose the loss for these training labels, and return notes about it. **Raises** UsageError."""
         if not self._options.class_weight:
-            self._objective = OBJECTIVES["cross_entropy" if classes else "mse"]
+            self._objective = choose_objective(encoding)
             return []
+        classes = list_classes(encoding)
         weights = compute_class_weights(self._options.class_weight, classes, labels)
         self._objective = build_weighted_objective(weights)
         shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
@@ -304,14 +312,14 @@ class DataTask(TorchTask):
                 f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}, or a pretrained "
                 "model as OWNER/NAME."
             )
-        return chosen or models[0]
+        return chosen or ("linear" if has_time(encoding) else models[0])
 
     def _build_module(self) -> nn.Module:
         return build_module(self.get_encoding(), self._find_pretrained(self._source))
 
 
 def _choose_learning_rate(encoding: Mapping[str, Any]) -> float | None:
-    if is_pretrained(encoding["model"]):
+    if is_pretrained(encoding["model"]) or has_time(encoding):
         return None
     if not list_classes(encoding):
         return NUMBER_LEARNING_RATE
@@ -327,8 +335,15 @@ def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
     return replace(data, splits=replace(data.splits, **parts), notes=(*data.notes, *notes))
 
 
+def choose_objective(encoding: Mapping[str, Any]) -> Objective:
+    """Return the loss for the encoding's outcome, without class weights."""
+    return COX if has_time(encoding) else OBJECTIVES["cross_entropy" if list_classes(encoding) else "mse"]
+
+
 def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics, list[str]]:
     """Return the metrics that fit these labels, and notes about them."""
+    if has_time(encoding):
+        return {CONCORDANCE.name: CONCORDANCE.name}, [f"{CONCORDANCE.name} is Harrell's C; guessing gives 0.5"]
     classes = list_classes(encoding)
     if not classes:
         scale = encoding["target"][1] if "target" in encoding else encoding["label"].get("scale", 1.0)

@@ -13,7 +13,7 @@ from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS, read_chats
 from flobc.learning.data.image_folder import ImageFile, is_picture, list_image_warnings
 from flobc.learning.data.loader import describe_left_out, list_chat_files, read_tables
-from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_codes
 from flobc.learning.data.table_encoding import FORMAT, read_encoding
 from flobc.learning.tasks.chat_tuning import ExportedChatModel
 from flobc.learning.tasks.export_files import read_exported_encoding
@@ -65,12 +65,14 @@ def predict(model: Path, data: Path) -> Predictions:
     label = encoding.label
     # The label is not an input, so its cells may be anything.
     features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
-    changes = encoding.describe_changes(table)
+    changes = describe_suspected_codes(features, encoding) + encoding.describe_changes(table)
     for warning in describe_left_out(data) + compare_with_schema(features, encoding, "the training data") + changes:
         logger.warning("%s", warning)
     columns = table.columns
     if len(set(table.files)) > 1:
         columns = {"source file" if "file" in columns else "file": table.files, **columns}
+    if encoding.time is not None:
+        return _answer(columns, "relative hazard", (), outputs.double().exp())
     return _answer(columns, label.name, label.classes, outputs if label.classes else outputs * label.scale + label.mean)
 
 

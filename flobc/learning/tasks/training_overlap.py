@@ -22,10 +22,12 @@ from flobc.errors import UsageError
 from flobc.learning.data.disclosure import is_derived_from
 from flobc.learning.data.loader import LoadedData, build_data_options, list_files, load_own
 from flobc.learning.data.table_encoding import is_fitted_to, read_encoding
-from flobc.learning.data.task_uri import TaskUri, list_classes
+from flobc.learning.data.task_uri import TaskUri, has_time, list_classes
+from flobc.learning.frameworks.pytorch.batches import EVALUATION_BATCH
 from flobc.learning.task_api.task import Examples, Splits
 from flobc.learning.tasks.exported_model import ExportedModel
 from flobc.learning.tasks.rare_classes import compute_class_weights
+from flobc.learning.tasks.survival import compute_cox_loss
 
 _SAME_LOSS = 2e-6
 """A relative difference of some roundings in float32, as another order of the examples causes."""
@@ -134,6 +136,9 @@ def _compute_losses(
     """Return each example's loss as a validator computes it. **Shapes**: (N,)."""
     outputs = torch.tensor(scored.features).double()
     labels = torch.tensor(scored.labels)
+    if has_time(model.encoding):  # each gets the loss of its batch, which is right if one validator had all examples
+        batches = zip(outputs.split(EVALUATION_BATCH), labels.split(EVALUATION_BATCH), strict=True)
+        return torch.cat([compute_cox_loss(*batch).expand(len(batch[1])) for batch in batches]).numpy()
     classes = list_classes(model.encoding)
     if not classes:
         return (outputs.flatten() - labels.flatten()).square().numpy()

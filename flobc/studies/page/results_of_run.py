@@ -47,7 +47,7 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     exact = None if table is None else read_encoding(encoding, "The task")
     training, remarks = describe_training(reader, run.site_nodes, height)
     methods = (
-        *describe_task(reader.genesis),
+        *describe_task(reader.genesis, exact),
         *describe_inputs(exact),
         *describe_split(reader.genesis, exact),
         *training,

@@ -9,7 +9,7 @@ from typing import Literal
 
 import numpy as np
 
-from flobc.learning.data.column_encoding import Column, Numbers, normalise, read_numbers
+from flobc.learning.data.column_encoding import Column, Numbers, read_categories, read_numbers
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.loader import TableRows
@@ -157,7 +157,7 @@ def find_cells(column: Column, table: Table) -> Indices:
         return np.where(np.isfinite(read_numbers(column, table)), 0, 1)
     values = _list_values(column)
     places = {value: place for place, value in enumerate(values)} | {"": len(values) + 1}
-    return np.array([places.get(cell, len(values)) for cell in map(normalise, table.columns[column.name])], np.int64)
+    return np.array([places.get(cell, len(values)) for cell in read_categories(column, table)], np.int64)
 
 
 def _list_values(column: Column) -> list[str]:

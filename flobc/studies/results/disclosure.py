@@ -139,7 +139,7 @@ def _name_outcome(outcome: Characteristic, encoding: TableEncoding | None) -> Ch
     name = shorten_name(encoding.label.name) if encoding else UNNAMED_OUTCOME
     if outcome.kind != "category":
         return _keep_values(outcome, ()).model_copy(update={"name": name})
-    public = tuple(map(shorten_name, encoding.label.classes)) if encoding else SURVIVAL_CLASSES
+    public = tuple(map(shorten_name, encoding.label.classes)) if encoding and not encoding.time else SURVIVAL_CLASSES
     is_public = tuple(cell.name for cell in outcome.cells) == public
     cells = [
         Cell(name=cell.name if is_public else f"class {place}", count=cell.count)

@@ -11,11 +11,10 @@ import numpy as np
 
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS
-from flobc.learning.data.column_encoding import Column
 from flobc.learning.data.loader import TableRows, build_data_options, load_own
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import read_encoding
-from flobc.learning.data.task_uri import TaskUri, list_classes, resolve
+from flobc.learning.data.task_uri import TaskUri, has_time, list_classes, resolve
 from flobc.learning.task_api.calls import get_chain_metric
 from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector, concatenate
@@ -140,8 +139,11 @@ class SiteData:
             labels = np.concatenate([part.labels for part in self.parts])
             persons = np.concatenate(self._cohort.persons)
             outcome = describe_classes(name, classes, labels, persons) if labels.ndim == 1 else None
+        elif has_time(self._encoding):
+            labels = np.concatenate([part.labels[:, 1] for part in self.parts]).astype(np.int64)
+            outcome = describe_classes(name, SURVIVAL_CLASSES, labels, np.concatenate(self._cohort.persons))
         elif table is not None:
-            outcome = describe_column(Column(name, "number"), table, min_patients)
+            outcome = describe_column(read_encoding(self._encoding, "The task").label.column, table, min_patients)
         figures = SiteFigures(rows=rows, min_patients=min_patients, flow=self._cohort.count_flow(), outcome=outcome)
         if table is None:
             return figures
@@ -171,6 +173,8 @@ class SiteData:
         sample = self.parts[1][rows]
         persons = self._cohort.persons[1][rows]
         labels = sample.labels if list_classes(self._encoding) else None
+        if has_time(self._encoding):
+            labels = sample.labels[:, 1]
         if not self._encoding and (outcomes := self._predict(task, vector, [sample])) and outcomes.kind != "number":
             labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
         classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []

@@ -51,6 +51,12 @@ _SERVER_OPTIMIZERS = {
     "yogi": "with FedYogi",
 }
 _OPTIMIZERS = {"sgd": "stochastic gradient descent", "adam": "Adam", "adamw": "AdamW"}
+_COX = "Its loss was Cox's partial likelihood within each batch of a trainer, with Breslow's method for ties."
+_LIMITS = (
+    "Unless the schema gave a number for it, a result below a positive limit of detection counted as half the limit, "
+    "and a result beyond any other limit as that limit."
+)
+_NO_INFERENCE = "The model was built for prediction; no odds ratio, hazard ratio or test of a predictor was computed."
 _OPTIONS = {
     "group_by": "Rows with the same {} counted as one patient.",
     "class_weight": "Classes were weighted in the loss ({}), which shifts the predicted risks.",
@@ -58,7 +64,7 @@ _OPTIONS = {
 }
 
 
-def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...]:
+def describe_task(genesis: Genesis, schema: TableEncoding | None, *, has_model: bool = True) -> tuple[str, ...]:
     """Return sentences about the outcome, eligibility and, if the study ``has_model``, the model."""
     weights = f"{genesis.model.count('train'):,} trained parameters"
     kind, _, rest = genesis.task.partition(":")
@@ -71,18 +77,36 @@ def describe_task(genesis: Genesis, *, has_model: bool = True) -> tuple[str, ...
         )
     task = parse_data_name(rest)
     criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
-    sentences = [f"The outcome was the column “{task.label}”."] if task.label else []
+    label = schema.label.name if schema else task.label
+    sentences = [f"The outcome was the column “{label}”."] if label else []
+    sentences += _describe_dictionary(schema) if schema else []
     included = f"Patients were included if they had a known outcome{criteria}."
     sentences.append(
         "Each chat counted as one patient, and its answers were the outcome." if task.has_chats else included
     )
     if has_model:
-        sentences.append(f"The model was {_MODELS.get(task.model, f'the pretrained {task.model}')} with {weights}.")
+        is_survival = schema is not None and schema.time is not None
+        model = _MODELS.get(task.model, f"the pretrained {task.model}")
+        if is_survival and task.model != "mlp":
+            model = "a Cox proportional hazards model"
+        sentences += [f"The model was {model} with {weights}.", *([_COX] if is_survival else [])]
         if task.model in ("", "mlp"):
             sentences += _describe_layers(genesis)
     if task.drop:
         sentences.append(f"These columns were not used: {', '.join(task.drop)}.")
     return (*sentences, *(text.format(getattr(task, name)) for name, text in _OPTIONS.items() if getattr(task, name)))
+
+
+def _describe_dictionary(schema: TableEncoding) -> list[str]:
+    label = schema.label
+    sentences = [f"The event was “{label.classes[-1]}”."] if label.event or len(label.classes) == 2 else []
+    if schema.time is not None:
+        sentences.append(f"The column “{schema.time.name}” gave the time to the event, or else to censoring.")
+    if codes := schema.describe_codes():
+        sentences.append(f"Codes were read as follows: {codes}.")
+    if any(column.kind in ("number", "time") for column in (label.column, *schema.columns)):
+        sentences.append(_LIMITS)
+    return sentences
 
 
 def _describe_layers(genesis: Genesis) -> list[str]:
@@ -100,7 +124,8 @@ def _describe_layers(genesis: Genesis) -> list[str]:
 def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str]:
     """Return how a table's columns became the model's inputs. ``scaling`` says where the schema's means are from."""
     columns = schema.columns if schema else ()
-    sentences = []
+    predictors = [f"“{column.name}” ({column.kind})" for column in columns if column.width or column.kind == "text"]
+    sentences = [f"The predictors were {', '.join(predictors)}.", _NO_INFERENCE] if predictors else []
     if numbers := [column for column in columns if column.kind in ("number", "date")]:
         marked = sum(bool(column.gaps) for column in numbers)
         indicator = f"and marked by an indicator in {marked} of {show_count(len(numbers), 'numeric column')}"

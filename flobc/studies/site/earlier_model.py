@@ -71,8 +71,11 @@ def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
         raise UsageError(f"The earlier model has the task {origin.genesis.task}; name it after the study's name.")
     known = replace(parse_data_name(rest), partition_by="", start_from="")
     given = {item.name: getattr(asked, item.name) for item in fields(asked) if getattr(asked, item.name)}
+    outcome = {}
+    if (schema := origin.encoding) is not None:
+        outcome = {"label": schema.label.name, "event": schema.label.event, "time": schema.time and schema.time.name}
     for name, value in given.items():
-        fixed = origin.encoding.label.name if name == "label" and origin.encoding else getattr(known, name)
+        fixed = outcome.get(name, getattr(known, name))
         if name not in _FREE and value != fixed:
             raise UsageError(f"The earlier model decides --{name.replace('_', '-')}; leave it out.")
     return replace(known, **{name: given[name] for name in _FREE if name in given})

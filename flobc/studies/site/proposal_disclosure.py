@@ -23,9 +23,23 @@ from pathlib import Path
 
 from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.data.csv_tables import Table
-from flobc.learning.data.disclosure import FEWEST_PERSONS, is_derived_from, protect_encoding, require_frequent_classes
+from flobc.learning.data.disclosure import (
+    FEWEST_PERSONS,
+    is_derived_from,
+    protect_encoding,
+    require_frequent_classes,
+    require_frequent_codes,
+)
 from flobc.learning.data.eligibility import select_eligible
-from flobc.learning.data.loader import DataOptions, LoadedData, build_data_options, load_own, read_schema, read_tables
+from flobc.learning.data.loader import (
+    DataOptions,
+    LoadedData,
+    build_data_options,
+    load_own,
+    read_schema,
+    read_tables,
+    require_same_outcome,
+)
 from flobc.learning.data.table_encoding import TableEncoding, drop_unlabelled, read_encoding
 from flobc.learning.data.task_uri import TaskUri, require_private_encoding
 from flobc.studies.site.overview import DatasetView
@@ -139,7 +153,8 @@ def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
         common = None
         if sample.own is not None and not sample.has_budget:
             with suppress(DataError):
-                common, _ = protect_encoding(encoding, _read_rows(sample.own, encoding), sample.min_patients)
+                table = _read_rows(sample.own, encoding, sample.min_patients)
+                common, _ = protect_encoding(encoding, table, sample.min_patients)
         if common is None or _list_values(common) != _list_values(encoding):
             raise UsageError(
                 "All members would see the earlier model's columns and values, and those of private rows can reveal "
@@ -149,8 +164,9 @@ def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
     return _format(encoding)
 
 
-def _list_values(encoding: TableEncoding) -> list[tuple[str, tuple[str, ...]]]:
-    return [(column.name, column.values) for column in encoding.columns if column.width]
+def _list_values(encoding: TableEncoding) -> list[tuple[object, ...]]:
+    columns = (encoding.label.column, *encoding.columns)
+    return [(column.name, column.values, column.limits) for column in columns if column.width or column.limits]
 
 
 def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
@@ -160,6 +176,7 @@ def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
 
 def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
     schema = read_schema(path)
+    require_same_outcome(schema, task.event, task.time)
     if task.drop:
         raise UsageError(f"{path.name} decides which columns are read; give --drop to flobc data describe instead.")
     is_own = _is_own(schema, sample)
@@ -180,12 +197,16 @@ def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) 
     )
 
 
-def _read_rows(path: Path, encoding: TableEncoding, where: Sequence[str] = ()) -> Table:
-    return drop_unlabelled(select_eligible(read_tables(path), where)[0], encoding.label.name)[0]
+def _read_rows(path: Path, encoding: TableEncoding, min_patients: int, where: Sequence[str] = ()) -> Table:
+    """Return the included rows. **Raises** DataError, also if the encoding's codes would reveal a person."""
+    whole = read_tables(path)
+    included, _ = drop_unlabelled(select_eligible(whole, where, encoding)[0], encoding.label, encoding.time)
+    require_frequent_codes(encoding, whole, included, min_patients)
+    return included
 
 
 def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample) -> TableEncoding:
-    table = _read_rows(path, encoding, task.where)
+    table = _read_rows(path, encoding, sample.min_patients, task.where)
     try:
         protected, sentences = protect_encoding(encoding, table, sample.min_patients)
     except DataError as error:
@@ -197,6 +218,10 @@ def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample)
         sample.min_patients,
         " ".join(sentences),
     )
+    if protected.describe_codes():
+        logger.warning("All members also see its missing codes and limits.")
+    if len(protected.label.classes) == 2 and not protected.label.event:
+        logger.warning("The study predicts %s; if that is the wrong class, give --event.", protected.describe_outcome())
     return protected
 
 

@@ -347,8 +347,10 @@ def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
     if proposal.schema:
         try:
             encoding = read_encoding(json.loads(proposal.schema), "The schema")
-            yield "outcome", encoding.label.name
+            yield "outcome", encoding.describe_outcome()
             yield "reads", ", ".join(encoding.inputs)
+            if codes := encoding.describe_codes():
+                yield "codes", codes
         except (ValueError, RecursionError, UsageError):
             yield "reads", "unknown, because the schema is damaged; the study cannot run"
     elif genesis.task.startswith(f"{PREFIX}:"):

@@ -177,13 +177,15 @@ def _describe_site(delivery: Delivery, name: str) -> SiteResult:
 
 
 def _describe_proposal(proposal: Proposal) -> Iterator[str]:
-    yield from describe_task(proposal.genesis, has_model=proposal.kind != "description")
-    if proposal.kind == "description":
-        return
+    has_model = proposal.kind != "description"
     try:
         schema = read_encoding(json.loads(proposal.schema), "The schema") if proposal.schema else None
     except (DataError, ValueError, AttributeError, RecursionError):
+        yield from describe_task(proposal.genesis, None, has_model=has_model)
         yield "The proposal's schema cannot be read."
+        return
+    yield from describe_task(proposal.genesis, schema, has_model=has_model)
+    if not has_model:
         return
     yield from describe_inputs(schema, _SCALING if proposal.start is None else _EARLIER_SCALING)
     if proposal.rounds:

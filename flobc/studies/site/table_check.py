@@ -11,12 +11,12 @@ from pathlib import Path
 import numpy as np
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import Column, normalise, read_numbers
+from flobc.learning.data.column_encoding import Column, mark_declared_missing, read_categories, read_numbers
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import Persons, winsorise
 from flobc.learning.data.eligibility import select_eligible
 from flobc.learning.data.loader import describe_left_out, read_schema, read_tables
-from flobc.learning.data.schema_checks import compare_with_schema
+from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_code, find_suspected_codes
 from flobc.learning.data.table_encoding import Label, TableEncoding, drop_unlabelled
 from flobc.learning.data.task_uri import TaskUri, parse_criterion
 from flobc.studies.rules.checks import MAX_SENTENCE, Finding, Topic
@@ -40,7 +40,8 @@ class TableCheck:
         schema = self._schema
         options = self._options
         dividing = (options.group_by or schema.group_by, options.split_by or schema.split_by)
-        needed = (schema.label.name, *schema.inputs, *dividing, *(parse_criterion(each)[0] for each in options.where))
+        outcome = (schema.label.name, schema.time.name if schema.time else "")
+        needed = (*outcome, *schema.inputs, *dividing, *(parse_criterion(each)[0] for each in options.where))
         present = self._table.columns
         spare = [name for name in present if name not in needed]
         missing = [name for name in dict.fromkeys(needed) if name and name not in present]
@@ -49,7 +50,8 @@ class TableCheck:
 
     @cached_property
     def _included(self) -> Table:
-        return drop_unlabelled(select_eligible(self._table, self._options.where)[0], self._schema.label.name)[0]
+        eligible, _ = select_eligible(self._table, self._options.where, self._schema)
+        return drop_unlabelled(eligible, self._schema.label, self._schema.time)[0]
 
     def hash_rows(self) -> str:
         """Return the digest of the places of the rows that are eligible and have an outcome."""
@@ -64,7 +66,11 @@ class TableCheck:
         table = self._included
         persons = Persons(table, schema, min_patients)
         label = schema.label
-        target = () if label.classes else (Column(label.name, "number", label.mean, label.scale),)
+        for column in find_suspected_codes(table, schema, self._options.where):
+            is_common = persons.count(mark_declared_missing(column, table).tolist())[True] >= min_patients
+            sentence = describe_suspected_code(table, column)
+            yield Finding(topic="codes", level="warning" if is_common else "note", sentence=sentence[:MAX_SENTENCE])
+        target = () if label.classes else (label.column,)
         for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
             alone = TableEncoding(Label(label.name, classes=("",)), (column,))  # no class is compared
             common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
@@ -81,7 +87,7 @@ def _omit_rare(column: Column, persons: Persons) -> Table:
     """Return one column as a table, without the outliers or the unknown values that too few persons have."""
     table = replace(persons.table, columns={column.name: persons.table.columns[column.name]})
     if column.kind == "category":
-        is_known = np.array([normalise(cell) in column.values for cell in table.columns[column.name]])
+        is_known = np.array([value in column.values for value in read_categories(column, table)])
         is_kept = is_known | (persons.count(is_known.tolist())[False] >= persons.min_patients)
     else:
         numbers = read_numbers(column, table)

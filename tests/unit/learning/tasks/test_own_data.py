@@ -412,7 +412,7 @@ def test_rare_classes_are_measured_by_the_balanced_accuracy(tmp_path):
     write(tmp_path / "own.csv", ["x", "ill"], [[number * 1.5, "no" if number % 10 else "yes"] for number in range(200)])
     task = get_task("data:own.csv?label=ill")
     test = task.load(DataSource(tmp_path)).test
-    assert "90.0% of the rows are 'no'" in task.notes[1]
+    assert "90.0% of the rows are 'no'" in task.notes[2]
     expected = ["loss", "accuracy", "balanced_accuracy", "roc_auc", "average_precision"]
     assert list(task.measure(task.initial_vector(0), test)) == expected
 

@@ -141,7 +141,7 @@ def test_a_run_warns_once_until_it_groups_by_the_id(tmp_path, capsys):
 def load_rare(tmp_path, options=""):
     """Return a linear task for 20 % of the class ``died``, which is class 0. Its vector is two weights, two biases."""
     write(tmp_path / "rare.csv", x=NOISE, y=np.where(OUTCOME, "died", "well"))
-    task = get_task(f"data:rare.csv?label=y&model=linear{options}")
+    task = get_task(f"data:rare.csv?label=y&event=well&model=linear{options}")
     task.load(DataSource(tmp_path))
     return task
 
@@ -325,9 +325,12 @@ def test_texts_among_the_numbers_of_a_label_are_named_with_their_line(tmp_path):
     def load(*labels):
         return load_own(write(tmp_path / "stays.csv", x=NOISE, y=labels), DataOptions("y"))
 
-    with pytest.raises(DataError, match=r"Line 3 of stays\.csv has the y '>30', where nearly all"):
+    with pytest.raises(DataError, match=r"Line 3 of stays\.csv has the y '30\+', where nearly all"):
+        load("-", "30+", *PERSON[2:] % 30)
+    with pytest.raises(DataError, match=r"Line 2 of stays\.csv has the y '30\+', so each number"):
+        load(*["30+"] * 60, *PERSON[60:] % 30)
+    with pytest.raises(DataError, match=r"Line 3 of stays\.csv has '>30' in column 'y'; does it count as 30"):
         load("-", ">30", *PERSON[2:] % 30)
-    assert "Line 2 of stays.csv has the y '>30', so each number" in load(*[">30"] * 60, *PERSON[60:] % 30).warnings[0]
     assert load(*["other"] * 10, *PERSON[10:] % 5).warnings == ()
 
 

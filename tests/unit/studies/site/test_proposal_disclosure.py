@@ -87,7 +87,7 @@ def test_frequent_values_stay_and_the_proposer_learns_what_is_left_out(caplog):
 )
 def test_many_rows_of_one_person_count_once(column, options):
     names = [f"p{row // 10}" for row in range(ROWS)]
-    own = write(**{column: names}, diagnosis=plant(["kuru"] * 40, ["flu", "gout"]), level=plant([777] * 40, [0, 2]))
+    own = write(**{column: names}, diagnosis=plant(["kuru"] * 40, ["flu", "gout"]), level=plant([70.5] * 40, [0, 2]))
     *_, person, diagnosis, level = json.loads(describe(Sample(own), replace(TABLE, **options)))["columns"]
     assert (person["kind"], diagnosis["values"], level["mean"]) == ("unused", ["flu", "gout"], 1.2)
 
@@ -106,7 +106,7 @@ def test_an_id_with_an_empty_cell_still_counts_persons():
 def test_statistics_count_persons_and_hide_outliers(capsys):
     persons = plant([0] * 30, range(1, ROWS))
     write(
-        mrn=persons, diagnosis=plant(["kuru"] * 30, ["gout"]), level=plant([7] * 30, [1]), outcome=plant("cccc", "ab")
+        mrn=persons, diagnosis=plant(["kuru"] * 30, ["gout"]), level=plant([7.5] * 30, [1]), outcome=plant("cccc", "ab")
     )
     assert main(["data", "describe", "own.csv", "--label", "outcome", "--statistics", "own.json"]) == 0
     *_, diagnosis, level = json.loads(Path("own.json").read_text())["columns"]

@@ -1,0 +1,118 @@
+"""How REDCap, SPSS, Stata, SAS, OMOP and laboratory systems write missing values, limits and events (RESULTS-20).
+
+A spelling with one meaning, such as ``UNK`` or ``<10``, is read at every site, whether or not the schema lists it. A
+spelling with several meanings, such as 999 or ``ND``, is only suspected here. The schema must then say what it means.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from string import ascii_lowercase
+
+import numpy as np
+import numpy.typing as npt
+
+MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
+UNKNOWN = MISSING | {
+    *("unk", "asku", "nask", "navu"),  # HL7's null flavours, which REDCap offers
+    *("unknown", "missing", "don't know", "no information", "no matching concept"),
+    *(f"not {word}" for word in ("known", "asked", "available", "recorded", "reported", "measured")),
+    *("#n/a", "#null!", "<na>", "n.a.", "\\n"),  # Excel, SPSS, R and SQL
+    *(f".{letter}" for letter in ("", "_", *ascii_lowercase)),  # Stata and SAS
+}
+"""These are missing in every column, unless the schema lists them as a value or class."""
+NO_NUMBER = UNKNOWN | {
+    *("none", "nil", "-", "--", "nat", "refused", "declined", "not done", "not applicable"),
+    *("ni", "nav", "msk", "inv", "np"),  # null flavours that are also ordinary abbreviations
+    *("qns", "tnp", "hemolyzed", "haemolysed", "clotted", "pending", "canceled", "cancelled"),
+}
+"""These are missing among numbers and dates. Among texts, a word such as "none" is a value like any other."""
+
+LIMIT = re.compile(r"(<=?|>=?|≤|≥)\s*(.+)")
+UNDETECTED = re.compile(r"<.*|b[dlq][lq]|b?l?lo[dq]|neg(ative)?|(below|not detect|undetect).*", re.IGNORECASE)
+CODE_NAME = re.compile(r"(.* )?(concept id|(?<!of )code|zip|zipcode|postcode|icd ?\d*)|.+ cd")
+"""The words of a column's name that say that its numbers are no quantities."""
+PLACEHOLDER_DAYS = ("1582-10-14", "1800-01-01", "1899-12-30", "1900-01-01", "2099-12-31", "9999-09-09", "9999-12-31")
+"""Day zero of SPSS, Excel and SQL Server, and the usual dates for "unknown" and "not yet"."""
+
+_MISSING_CODE = re.compile(r"-\d|[789]|-?(9+[5-9]|88+|77+|666+|555+|99+\.9+)")
+_STEP = 2
+"""A scale may have steps of this size, as from -1 to 1."""
+_NEIGHBOURS = 10
+"""Ten whole numbers include a round one, which people prefer when they estimate."""
+_SPIKE = 5
+"""A code is this many times as frequent as each of its neighbours, which chance hardly ever causes."""
+
+_EVENT = re.compile(
+    r"1|y|yes|t|true|checked|pos|positive|present|case|event|died|dead|death|deceased|expired|fatal|malignant|abnormal"
+    r"|sick|ill|diseased?|fail(ed|ure)|relapsed?|recur(red|rence)|progress(ed|ion)|readmi(tted|ssion)"
+)
+_NO_EVENT = re.compile(
+    r"0|n|no|none|false|unchecked|neg|negative|absent|control|censored|alive|living|lived|surviv(ed|or|al)|recovered"
+    r"|discharged|benign|normal|healthy|stable|remission|(no|not|non|never|without) .+|.+ free"
+)
+_NOT_SURVIVED = re.compile(r"(non|not|did not) ?(surviv.*|alive|recovered)")
+REVERSED_NAME = re.compile(r"cens|cnsr|alive|survived", re.IGNORECASE)
+"""In a column with such a name, 1 may mean that there was no event, as in CDISC's ``CNSR``."""
+
+
+def split_words(name: str) -> str:
+    """Return the words of a name in lower case, with one space between them."""
+    return " ".join(re.findall(r"[a-z0-9]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+
+
+def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
+    """Return the usual missing codes that stand out: far from all other numbers, or far more frequent than near ones.
+
+    **Shapes**: (N,), with NaN for missing cells.
+
+    >>> suspect_missing_codes(np.array([54, 61, 77, 88, 93, 99, 999, -9.0]))
+    [-9.0, 999.0]
+    """
+    values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
+    is_usual = np.array([_MISSING_CODE.fullmatch(f"{value:.15g}") is not None for value in values.tolist()], bool)
+    others = values[~is_usual]
+    if len(others) < 2:
+        return []
+    found = []
+    for code, count in zip(values[is_usual].tolist(), counts[is_usual].tolist(), strict=True):
+        nearest = counts[~is_usual][np.argsort(np.abs(others - code))[:_NEIGHBOURS]]
+        # A saturation of 98 % and an Apgar score of 9 are frequent, but so are the values beside them.
+        beside = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
+        is_spike = len(nearest) == _NEIGHBOURS and count > _SPIKE * max(nearest.max(), beside)
+        is_repeated_maximum = code > max(others[-1], 100) and count > nearest.max()
+        if _is_apart(code, values, others) or is_spike or is_repeated_maximum:
+            found.append(code)
+    return found
+
+
+def _is_apart(code: float, values: npt.NDArray[np.float64], others: npt.NDArray[np.float64]) -> bool:
+    """Return whether a gap separates one of the sorted ``values`` from the ``others``, which cannot be codes."""
+    edge = np.clip(code, others[0], others[-1])
+    gap = np.diff(values[(values >= min(code, edge)) & (values <= max(code, edge))]).max(initial=0)
+    return bool(gap > _STEP and (gap >= np.ptp(others) or code < 0 <= others[0]))
+
+
+def guess_event(classes: Sequence[str]) -> str:
+    """Return which of two classes is the event, or an empty text if their names do not say.
+
+    >>> guess_event(["died", "survived"]), guess_event(["Checked", "Unchecked"]), guess_event(["1", "2"])
+    ('died', 'Checked', '')
+    """
+    if len(classes) != 2:
+        return ""
+    if not any(character.isalpha() for character in "".join(classes)):
+        return "1" if set(classes) == {"0", "1"} else ""  # with 1 and 2, R means 2 and many questionnaires mean 1
+    first, second = map(_rate_as_event, classes)
+    return "" if first == second else classes[second > first]
+
+
+def _rate_as_event(name: str) -> int:
+    words = re.sub(r"^\d+ ", "", split_words(name))  # as in "1, Yes" and "0:LIVING"
+    if _NOT_SURVIVED.fullmatch(words):
+        return 1
+    if _NO_EVENT.fullmatch(words):
+        return -1
+    first = words.partition(" ")[0]
+    return bool(_EVENT.fullmatch(first)) - bool(_NO_EVENT.fullmatch(first))

@@ -1,0 +1,94 @@
+"""Find the guesses about a table that a user must confirm, because they discard or reinterpret values (RESULTS-21)."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import (
+    FREE_TEXT,
+    MAX_VALUES,
+    Column,
+    list_declared_limits,
+    mark_declared_missing,
+    read_categories,
+)
+from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.export_conventions import MISSING, UNKNOWN
+from flobc.learning.data.table_encoding import TableEncoding, describe_numbers_as_classes
+
+_MANY = 0.2
+"""The share of a column's cells that a guess may discard. Files that differ by as much also get a warning."""
+_QUANTITY = re.compile(r"[<>=≤≥~ ]*[+-]?\d[\d.,]*(\s*[^\d\s]*\d?)|\d{4}-\d\d-\d\d|\d\d?[./]\d\d?[./]\d{2,4}")
+"""A number with its unit or a laboratory's flag, or a date."""
+_FEWEST_QUANTITIES = 20
+"""Fewer different ones may be doses or stages, such as ``5 mg`` and ``2b``."""
+_MOST_UNITS = 5
+"""With more different endings, the cells are rather ids or addresses."""
+_SHOWN = 5
+
+
+def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> list[str]:
+    """Return a sentence for each doubtful guess. ``included`` has the rows of ``whole`` that the model gets."""
+    label = guessed.label
+    questions = [*_ask_about_codes(label.column, whole, [text for text, _ in label.limits])]
+    questions += describe_numbers_as_classes(included, label)
+    unknown = [cell for cell in whole.columns[label.name] if cell.lower() in UNKNOWN and cell.lower() not in MISSING]
+    if label.classes and len(unknown) > _MANY * len(whole):
+        questions.append(
+            f"{len(unknown)} of {len(whole)} rows have a {label.name} such as {unknown[0]!r}; is it missing, as "
+            "guessed, or a class?"
+        )
+    for column in guessed.columns:
+        questions += _ask_about_codes(column, whole, [text for text, _ in list_declared_limits(column)])
+        if column.kind == "category" or column.why == FREE_TEXT:
+            questions += _ask_about_texts(column, included)
+    return questions
+
+
+def require_no_questions(questions: Sequence[str]) -> None:
+    """Stop if a guess needs the user's answer. **Raises** DataError."""
+    if questions:
+        more = f" There are {len(questions) - _SHOWN} more questions." if len(questions) > _SHOWN else ""
+        raise DataError(
+            f"{' '.join(questions[:_SHOWN])}{more} Correct the table, or write the guesses to a file with flobc data "
+            "describe --out FILE, check them, and give --schema FILE (`flobc docs data-dictionary`)."
+        )
+
+
+def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Iterator[str]:
+    cells = table.columns[column.name]
+    if column.missing:
+        is_missing = mark_declared_missing(column, table)
+        row = int(is_missing.argmax())
+        yield (
+            f"{table.locate(row)} has {cells[row]!r} in column {column.name!r}; does "
+            f"{' or '.join(map(repr, column.missing))} mean a missing value, as guessed ({is_missing.sum()} of "
+            f"{len(table)} rows)?"
+        )
+    for text in limits[:1]:
+        yield (
+            f"{table.locate(cells.index(text))} has {text!r} in column {column.name!r}; does it count as "
+            f"{dict(column.limits)[text]:g}, as guessed?"
+        )
+
+
+def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
+    counts = Counter(filter(None, read_categories(column, table)))
+    units = {cell: match[1] for cell in counts if (match := _QUANTITY.fullmatch(cell))}
+    has_quantities = len(units) >= max(_FEWEST_QUANTITIES, len(counts) / 2) and len(set(units.values())) <= _MOST_UNITS
+    odd = next((cell for cell in counts if cell not in units or units[cell] or "," in cell), None)
+    ignored = sum(count for value, count in counts.items() if value not in column.values)
+    if has_quantities and odd is not None:
+        yield (
+            f"The column {column.name!r} of {table.name} looks like numbers or dates, but has cells such as {odd!r}; "
+            f"is it {'a category' if column.values else 'unused'}, as guessed?"
+        )
+    elif len(column.values) == MAX_VALUES and ignored > _MANY * len(table):
+        yield (
+            f"The column {column.name!r} of {table.name} has {len(counts)} different values, and the {MAX_VALUES} most "
+            f"frequent ones leave out {ignored} of {len(table)} rows; is it a category, as guessed, or one for --drop "
+            "or --group-by?"
+        )

@@ -1,0 +1,40 @@
+"""The loss of a no-code model of the time to an event."""
+
+from __future__ import annotations
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from flobc.learning.frameworks.pytorch.objectives import Objective
+from flobc.protocol.chain_metric import ChainMetric
+
+CONCORDANCE = ChainMetric("concordance_index", higher_is_better=True)
+
+
+def compute_cox_loss(outputs: Tensor, labels: Tensor) -> Tensor:
+    """Return a loss with the gradient of the negative partial log-likelihood of a batch, divided by its size.
+
+    Patients are compared only within the batch, and so within their site. The model is therefore stratified by site.
+
+    The log-likelihood itself grows with the batch, and a good model changes it by only a few percent. But validators
+    compare losses by their ratios. So the value is an increasing function of it: the share of events for equal hazards,
+    and towards 0 for a perfect model.
+
+    **Shapes**: ``outputs`` (B, 1), logarithms of relative hazards; ``labels`` (B, 2), the time and 1 for an event.
+    **Source**: Cox 1972; ties as in Breslow 1974; batches as in Kvamme, Borgan and Scheel 2019.
+
+    >>> compute_cox_loss(torch.zeros(2, 1), torch.tensor([[3.0, 1.0], [5.0, 0.0]]))
+    tensor(0.5000)
+    """
+    latest_first, order = labels[:, 0].neg().sort(stable=True)
+    risks = outputs[:, 0].gather(0, order)
+    events = labels[:, 1].gather(0, order)
+    at_risk = torch.searchsorted(latest_first, latest_first, right=True)
+    mean_risks = risks.logcumsumexp(0).gather(0, at_risk - 1) - at_risk.log()
+    excess = ((mean_risks - risks) * events).sum()  # over the loss of equal hazards
+    value = events.sum() * (1 + functional.elu(excess.detach() / events.sum().clamp(min=1)))
+    return (value + (excess - excess.detach())) / len(labels)
+
+
+COX = Objective(compute_cox_loss)
