@@ -41,6 +41,8 @@ _STEP = 2
 """A scale may have steps of this size, as from -1 to 1."""
 _NEIGHBOURS = 10
 """Ten whole numbers include a round one, which people prefer when they estimate."""
+_BY_CHANCE = 3
+"""This many patients may share the highest age."""
 _SPIKE = 5
 """A code is this many times as frequent as each of its neighbours, which chance hardly ever causes."""
 
@@ -81,17 +83,17 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
         # A saturation of 98 % and an Apgar score of 9 are frequent, but so are the values beside them.
         beside = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
         is_spike = len(nearest) == _NEIGHBOURS and count > _SPIKE * max(nearest.max(), beside)
-        is_repeated_maximum = code > max(others[-1], 100) and count > nearest.max()
-        if _is_apart(code, values, others) or is_spike or is_repeated_maximum:
+        gap = _measure_gap(code, values, others)
+        is_frequent = count > max(nearest.max(), 0 if abs(code) > 100 else _BY_CHANCE)
+        if is_spike or (gap > _STEP and (gap >= np.ptp(others) or code < 0 <= others[0] or is_frequent)):
             found.append(code)
     return found
 
 
-def _is_apart(code: float, values: npt.NDArray[np.float64], others: npt.NDArray[np.float64]) -> bool:
-    """Return whether a gap separates one of the sorted ``values`` from the ``others``, which cannot be codes."""
+def _measure_gap(code: float, values: npt.NDArray[np.float64], others: npt.NDArray[np.float64]) -> float:
+    """Return the widest gap between one of the sorted ``values`` and the range of the ``others``, which cannot be codes."""
     edge = np.clip(code, others[0], others[-1])
-    gap = np.diff(values[(values >= min(code, edge)) & (values <= max(code, edge))]).max(initial=0)
-    return bool(gap > _STEP and (gap >= np.ptp(others) or code < 0 <= others[0]))
+    return float(np.diff(values[(values >= min(code, edge)) & (values <= max(code, edge))]).max(initial=0))
 
 
 def guess_event(classes: Sequence[str]) -> str:

@@ -164,7 +164,7 @@ def test_a_column_that_was_edited_to_unused_keeps_no_exact_entries():
     for column in draft["columns"][1:]:
         column["kind"] = "unused"
     SCHEMA.write_text(json.dumps(draft))
-    assert propose(table, SCHEMA).columns[1:] == (Column("x", "unused"), Column("diagnosis", "unused"))
+    assert propose(table, SCHEMA).columns[1:] == (Column("x", "unused"), Column("diagnosis", "unused", format="codes"))
 
 
 @pytest.mark.parametrize(
@@ -273,7 +273,7 @@ def test_merged_statistics_have_the_codes_of_all_parties():
 def test_the_survival_loss_has_the_gradient_of_breslows_likelihood():
     draw = np.random.default_rng(0)
     labels = torch.tensor(np.column_stack([draw.integers(0, 6, 40), draw.random(40) < 0.6])).double()
-    risks = torch.tensor(draw.normal(size=(40, 1)) - labels[:, :1].numpy(), requires_grad=True)
+    risks = torch.tensor(draw.normal(0, 0.1, (40, 1)) - labels[:, :1].numpy(), requires_grad=True)
     terms = [risks[labels[:, 0] >= time].exp().sum().log() - risks[row, 0] for row, (time, _) in enumerate(labels)]
     expected = torch.autograd.grad((torch.stack(terms) * labels[:, 1]).mean(), risks)
     torch.testing.assert_close(torch.autograd.grad(compute_cox_loss(risks, labels), risks), expected)
