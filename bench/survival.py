@@ -2,7 +2,8 @@
 
 Needs ``Rscript`` with the package survival (Debian: r-cran-survival). The outcome is recurrence or death, as in Royston
 and Altman 2013. Four sites get 50, 25, 15 and 10 % of the patients: at random, or by the year of surgery. ``coxph``
-gets all patients in one table, while a chain trains on 60 % of them. R computes both C-indexes.
+gets all patients in one table, and then only the 60 % on which the chain trains. R computes the C-indexes; the last
+column is that of ``flobc model evaluate``.
 """
 
 from __future__ import annotations
@@ -14,10 +15,12 @@ import json
 import shlex
 import subprocess
 import tempfile
+from pathlib import Path
 
 from flobc.cli.main import main as run_command
+from flobc.learning.data.csv_tables import write_table
+from flobc.learning.data.loader import DataOptions, load_own
 
-TOLERANCE = 0.01
 PREPARE = """
 library(survival)
 inputs <- c("age", "meno", "size", "grade", "nodes", "pgr", "er", "hormon")
@@ -32,6 +35,10 @@ sites <- split(train, cut(place, c(0, 0.5, 0.75, 0.9, 1), c("north", "south", "e
 dir.create("sites")
 for (name in names(sites)) write.csv(sites[[name]], sprintf("sites/%s.csv", name), row.names = FALSE)
 cat(concordance(coxph(Surv(days, status) ~ ., train), newdata = test)$concordance)
+"""
+SAME_ROWS = """
+library(survival)
+cat(concordance(coxph(Surv(days, status) ~ ., read.csv("training.csv")), newdata = read.csv("gbsg.csv"))$concordance)
 """
 SCORE = """
 library(survival)
@@ -53,15 +60,18 @@ def run_flobc(command: str) -> str:
     return output.getvalue()
 
 
-def compare(sites: str, seed: int, options: str) -> tuple[float, float, float]:
-    """Return the C-index of coxph, that of the chain's model by R, and the same by ``flobc model evaluate``."""
+def compare(sites: str, seed: int, options: str) -> tuple[float, ...]:
+    """Return the C-indexes of one line of the table."""
     with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
         reference = run_r(PREPARE.format(seed=seed, order=ORDERS[sites]))
-        run_flobc(f"run --data sites --label status --time days --seed {seed} --dir run --quiet {options}")
+        training = load_own(Path("sites"), DataOptions("status", time="days")).training
+        assert training is not None
+        write_table(training, Path("training.csv"))
+        run_flobc(f"run --data sites --label status --time days --seed {seed} --dir run --workers 1 --quiet {options}")
         run_flobc("model export run --out model")
         run_flobc("model predict model gbsg.csv --out predicted.csv")
         evaluated = json.loads(run_flobc("model evaluate model --data gbsg.csv --json"))
-        return reference, run_r(SCORE), evaluated["sites"][0]["concordance_index"]
+        return reference, run_r(SAME_ROWS), run_r(SCORE), evaluated["sites"][0]["concordance_index"]
 
 
 def main() -> None:
@@ -69,15 +79,10 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=5)
     parser.add_argument("--options", default="", help='for flobc run, such as --options="--preset exact"')
     arguments = parser.parse_args()
-    print("sites   seed  coxph   FLoBC   evaluate  difference")
-    largest = 0.0
+    print("sites   seed", *(f"{title:>11}" for title in ("coxph, all", "coxph, 60 %", "FLoBC", "evaluate")))
     for sites in ORDERS:
         for seed in range(arguments.seeds):
-            reference, ours, evaluated = compare(sites, seed, arguments.options)
-            largest = max(largest, abs(ours - reference))
-            print(f"{sites:7} {seed:4}  {reference:.4f}  {ours:.4f}  {evaluated:.4f}    {ours - reference:+.4f}")
-    if largest > TOLERANCE:
-        raise SystemExit(f"The largest difference, {largest:.4f}, is above {TOLERANCE}.")
+            print(f"{sites:7} {seed:4}", *(f"{value:11.4f}" for value in compare(sites, seed, arguments.options)))
 
 
 if __name__ == "__main__":

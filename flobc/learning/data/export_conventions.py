@@ -1,4 +1,4 @@
-"""How REDCap, SPSS, Stata, SAS, OMOP and laboratory systems write missing values, limits and events (RESULTS-20).
+"""How REDCap, SPSS, Stata, SAS, OMOP and laboratory systems write missing values, limits and events (RESULTS-17).
 
 A spelling with one meaning, such as ``UNK`` or ``<10``, is read at every site, whether or not the schema lists it. A
 spelling with several meanings, such as 999 or ``ND``, is only suspected here. The schema must then say what it means.

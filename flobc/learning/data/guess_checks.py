@@ -1,4 +1,4 @@
-"""Find the guesses about a table that a user must confirm, because they discard or reinterpret values (RESULTS-21)."""
+"""Find the guesses about a table that a user must confirm, because they discard or reinterpret values (RESULTS-18)."""
 
 from __future__ import annotations
 

@@ -165,7 +165,7 @@ def describe_suspected_code(table: Table, column: Column) -> str:
 
 
 def describe_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[str] = ()) -> list[str]:
-    """Return a warning for each column that seems to have missing codes which the encoding lacks (RESULTS-21)."""
+    """Return a warning for each column that seems to have missing codes which the encoding lacks (RESULTS-18)."""
     return shorten([describe_suspected_code(table, each) for each in find_suspected_codes(table, encoding, where)])
 
 

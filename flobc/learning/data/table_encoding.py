@@ -344,7 +344,7 @@ def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
 def choose_event(label: Label, event: str, *, has_time: bool, is_partial: bool = False) -> Label:
     """Return the label with the ``event`` that the user names, or else with the one that its classes suggest.
 
-    **Raises** DataError if the label has no such class, or survival would rest on a guess (RESULTS-22).
+    **Raises** DataError if the label has no such class, or survival would rest on a guess (RESULTS-19).
     """
     if not event and not has_time:
         return label.with_event(guess_event(label.classes))

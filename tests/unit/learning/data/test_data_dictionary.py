@@ -71,7 +71,7 @@ def propose(table, schema=None, **options):
     ],
 )
 def test_a_spelling_with_one_meaning_is_read_whether_or_not_the_proposer_has_it(cell, number):
-    """RESULTS-20."""
+    """RESULTS-17."""
     table = write("other.csv", age=among_ages(cell, 120))
     for schema in (guess(table), propose(write())):
         assert schema.columns[0].kind == "number"
@@ -92,7 +92,7 @@ def test_a_spelling_with_one_meaning_is_read_whether_or_not_the_proposer_has_it(
     ids=lambda cells: str(cells[0]),
 )
 def test_a_doubtful_guess_stops_until_a_schema_confirms_it(cells, capsys):
-    """RESULTS-21."""
+    """RESULTS-18."""
     table = write(x=cells)
     with pytest.raises(DataError, match=r"column 'x'.*as guessed.*--schema"):
         guess(table)
@@ -120,14 +120,14 @@ def test_ordinary_numbers_are_hardly_ever_suspected():
 @pytest.mark.parametrize(("count", "level"), [(20, "warning"), (2, "note")])
 @pytest.mark.parametrize("options", [{}, {"drop": ("age",), "where": ("age>=18",)}])
 def test_a_sites_check_finds_a_code_that_the_proposer_lacks(count, level, options):
-    """RESULTS-21."""
+    """RESULTS-18."""
     propose(write(x=AGES), **options)
     check = TableCheck(write("other.csv", x=AGES, age=among_ages(999, count)), SCHEMA, TaskUri("other", **options))
     assert [each.level for each in check.list_findings(5) if "'999' in column 'age'" in each.sentence] == [level]
 
 
 def test_edits_reach_table_1_of_another_site():
-    """RESULTS-20."""
+    """RESULTS-17."""
     table = write(ward=list(range(12)), flag=[0, 1], race_concept_id=list(range(8500, 8515)))
     draft = guess(table).to_json()
     draft["columns"][0] |= {"missing": [0], "limits": {">89": 92}}
@@ -191,7 +191,7 @@ def test_a_code_in_a_dropped_column_is_not_eligible():
     [("survived", "died"), ("Unchecked", "Checked"), ("Survivor", "Non-survivor"), ("no cancer", "cancer"), ("0", "1")],
 )
 def test_the_event_is_the_last_class(classes):
-    """RESULTS-22."""
+    """RESULTS-19."""
     table = write(y=[*classes * 5, "UNK"])
     assert guess(table).label.classes == classes
     assert guess(table, event=classes[0]).label.classes == classes[::-1]
@@ -213,7 +213,7 @@ def test_the_event_is_the_last_class(classes):
     ],
 )
 def test_invalid_survival(columns, options, message):
-    """RESULTS-22."""
+    """RESULTS-19."""
     with pytest.raises(DataError, match=message):
         load_own(write(**{"days": AGES, **columns}), DataOptions(**{"label": "y", "time": "days", **options}))
 
@@ -282,7 +282,7 @@ def test_the_survival_loss_has_the_gradient_of_breslows_likelihood():
 
 
 def test_survival_needs_no_code_from_the_run_to_the_prediction(capsys):
-    """RESULTS-22."""
+    """RESULTS-19."""
     days = np.random.default_rng(1).exponential(np.exp(10 - np.array(AGES) / 12)).round()
     write(days=["", *days[1:]], y=["died", "died", "survived"], site="ab")
     flobc("run --data own.csv --label y --time days --partition-by site --rounds 4 --workers 1 --dir run")

@@ -445,3 +445,22 @@ def test_a_later_budget_does_not_deny_the_figures_that_have_left(sites, capsys):
     sites.settle()
     assert main(["study", "show", "relapse", "--dir", str(sites["south"].root)]) == 0
     assert re.search(r"report +counts of patients", capsys.readouterr().out)
+
+
+def test_a_survival_model_is_validated_without_code(sites):
+    """RESULTS-19."""
+    data = write_table(sites.folder / "earlier.csv", 300, is_planted=False)
+    options = "--label outcome --time level --rounds 2 --trainers 2 --validators 1 --workers 1 --quiet"
+    assert main(shlex.split(f"run --data {data} {options} --dir {sites.folder / 'run'}")) == 0
+    assert main(shlex.split(f"model export {sites.folder / 'run'} --out {sites.folder / 'model'}")) == 0
+    digest = propose(sites, origin=load_origin(sites.folder / "model", sites.federation.id))
+    for site in sites.values():
+        site.submit(Approve(digest))
+    sites.settle()
+    for site in verify_export(export(sites), sites.federation.id).results.sites:
+        events = sites[site.name].runner.table.read_text().count(",yes")
+        assert [cell.name for cell in site.figures.outcome.cells] == ["censored", "event"]
+        assert (site.figures.performance.kind, site.figures.performance.events) == ("survival", events)
+    propose(sites, "cox", task=replace(TASK, time="level"), is_training=True)
+    sites.settle()
+    assert all(site.runner.starts for site in sites.values())
