@@ -36,6 +36,7 @@ def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_a_table_becomes_predictions(table: Path, capsys: pytest.CaptureFixture[str]) -> None:
     command = ["run", "--data", "patients.csv", "--label", "outcome", "--partition-by", "hospital", "--dir", "run"]
+    command += ["--event", "well"]
     assert main([*command, "--rounds", "3", "--json"]) == 0
     output = capsys.readouterr()
     assert "trainer 0 north; trainer 1 south; trainer 2 west" in output.err

@@ -148,7 +148,9 @@ def test_the_steward_saw_the_code_and_the_columns(tutorial):
     review = outputs["flobc study approve laboratory --dir east"]
     assert all(line in review for line in (ROOT / "examples/study/task.py").read_text().splitlines())
     assert "learning_rate 0.02" in review
-    assert re.search(r"outcome +died\nreads +age, sex", outputs["flobc study approve mortality --dir west"])
+    assert re.search(
+        r"outcome +died, with the event 'yes'\nreads +age, sex", outputs["flobc study approve mortality --dir west"]
+    )
 
 
 def test_the_studies_have_the_sizes_on_the_cards(tutorial):

@@ -212,7 +212,8 @@ def suspect_codes(column: Column, table: Table) -> list[str]:
     """Return the numbers or dates that look like missing codes, but that the column reads as values."""
     cells = table.columns[column.name]
     if column.kind == "date":
-        is_placeholder = np.isin(np.floor(_parse_column(column, table)[0]), parse_dates(PLACEHOLDER_DAYS, "iso"))
+        # Only midnight, because programs also put times of day on these days.
+        is_placeholder = np.isin(_parse_column(column, table)[0], parse_dates(PLACEHOLDER_DAYS, "iso"))
         return sorted({cells[row] for row in np.flatnonzero(is_placeholder).tolist()})
     numbers = parse_numbers(cells, table.decimal)[~mark_declared_missing(column, table)]
     return [f"{code:.15g}" for code in suspect_missing_codes(numbers)]

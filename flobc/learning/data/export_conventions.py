@@ -1,7 +1,7 @@
 """How REDCap, SPSS, Stata, SAS, OMOP and laboratory systems write missing values, limits and events (RESULTS-17).
 
 A spelling with one meaning, such as ``UNK`` or ``<10``, is read at every site, whether or not the schema lists it. A
-spelling with several meanings, such as 999 or ``ND``, is only suspected here. The schema must then say what it means.
+spelling with several meanings, such as 999 or ``n.d.``, is only suspected here. The schema must then say what it means.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ NO_NUMBER = UNKNOWN | {
 """These are missing among numbers and dates. Among texts, a word such as "none" is a value like any other."""
 
 LIMIT = re.compile(r"(<=?|>=?|≤|≥)\s*(.+)")
-UNDETECTED = re.compile(r"<.*|b[dlq][lq]|b?l?lo[dq]|neg(ative)?|(below|not detect|undetect).*", re.IGNORECASE)
+UNDETECTED = re.compile(r"<.*|b[dlq][lq]|b?l?lo[dq]|neg|negative|(below|not detect|undetect).*", re.IGNORECASE)
 CODE_NAME = re.compile(r"(.* )?(concept id|(?<!of )code|zip|zipcode|postcode|icd ?\d*)|.+ cd")
 """The words of a column's name that say that its numbers are no quantities."""
 PLACEHOLDER_DAYS = ("1582-10-14", "1800-01-01", "1899-12-30", "1900-01-01", "2099-12-31", "9999-09-09", "9999-12-31")
@@ -48,7 +48,7 @@ _SPIKE = 5
 
 _EVENT = re.compile(
     r"1|y|yes|t|true|checked|pos|positive|present|case|event|died|dead|death|deceased|expired|fatal|malignant|abnormal"
-    r"|sick|ill|diseased?|fail(ed|ure)|relapsed?|recur(red|rence)|progress(ed|ion)|readmi(tted|ssion)"
+    r"|sick|ill|diseased?|failed|failure|relapsed?|recur(red|rence)|progress(ed|ion)|readmi(tted|ssion)"
 )
 _NO_EVENT = re.compile(
     r"0|n|no|none|false|unchecked|neg|negative|absent|control|censored|alive|living|lived|surviv(ed|or|al)|recovered"
@@ -91,7 +91,7 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
 
 
 def _measure_gap(code: float, values: npt.NDArray[np.float64], others: npt.NDArray[np.float64]) -> float:
-    """Return the widest gap between one of the sorted ``values`` and the range of the ``others``, which cannot be codes."""
+    """Return the widest gap between one of the sorted ``values`` and the range of the ``others``."""
     edge = np.clip(code, others[0], others[-1])
     return float(np.diff(values[(values >= min(code, edge)) & (values <= max(code, edge))]).max(initial=0))
 

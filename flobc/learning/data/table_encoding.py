@@ -321,7 +321,7 @@ def _mark_unlabelled(table: Table, label: Label) -> npt.NDArray[np.bool_]:
     is_number = not is_text.all() and all(text.lower() in NO_NUMBER or LIMIT.match(text) for text in texts)
     words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
     absent = {text for text in texts if text.lower() in (MISSING if text in label.classes else words)}
-    return is_declared | np.array([cell in absent for cell in cells], dtype=bool)
+    return np.where(is_declared, True, [cell in absent for cell in cells])
 
 
 def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:

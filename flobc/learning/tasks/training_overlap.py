@@ -137,7 +137,7 @@ def _compute_losses(
     outputs = torch.tensor(scored.features).double()
     labels = torch.tensor(scored.labels)
     if has_time(model.encoding):  # each gets the loss of its batch, which is right if one validator had all examples
-        batches = zip(outputs.split(EVALUATION_BATCH), labels.split(EVALUATION_BATCH), strict=True)
+        batches = zip(torch.split(outputs, EVALUATION_BATCH), torch.split(labels, EVALUATION_BATCH), strict=True)
         return torch.cat([compute_cox_loss(*batch).expand(len(batch[1])) for batch in batches]).numpy()
     classes = list_classes(model.encoding)
     if not classes:

@@ -81,7 +81,7 @@ def test_a_spelling_with_one_meaning_is_read_whether_or_not_the_proposer_has_it(
 @pytest.mark.parametrize(
     "cells",
     [
-        *(among_ages(cell) for cell in (999, "999.0", 99, -9, -1, 8888, "ND", "<LOD")),
+        *(among_ages(cell) for cell in (999, "999.0", 99, -9, -1, 8888, "n.d.", "<LLOQ")),
         among_ages(999, 1),
         among_ages("71 H", 90),
         [f"{age} mg/l" for age in AGES],

@@ -463,4 +463,5 @@ def test_a_survival_model_is_validated_without_code(sites):
         assert (site.figures.performance.kind, site.figures.performance.events) == ("survival", events)
     propose(sites, "cox", task=replace(TASK, time="level"), is_training=True)
     sites.settle()
-    assert all(site.runner.starts for site in sites.values())
+    checks = {name: site.get_view("cox").check for name, site in sites.items()}
+    assert {name: check.patients for name, check in checks.items() if not check.findings} == SIZES
