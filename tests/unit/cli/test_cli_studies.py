@@ -125,7 +125,7 @@ def test_a_steward_sees_the_label_the_columns_and_the_budget(flobc, sites):
     flobc("data describe table.csv --label relapse --out public.json")
     flobc(f"study propose relapse --data table.csv --schema public.json --schema-is-public --dp-epsilon 3.25 {TERMS}")
     shown = show(flobc, sites, "relapse")
-    assert re.search(r"outcome +relapse\nreads +age, weight\n", shown)
+    assert re.search(r"outcome +relapse, with the event 'yes'\nreads +age, weight\n", shown)
     assert "epsilon 3.25 at delta 1e-05; the data set is at 0, and 3.25 with this study; its budget is 8" in shown
     assert f"{SCHEMA}:" in show(flobc, sites, "relapse", "--code")
 
