@@ -17,6 +17,7 @@ from flobc.chain.readers.kafka_log_and_payloads import read_topic
 from flobc.cli.main import main
 from flobc.learning.data.loader import DataOptions, load_own
 from flobc.learning.tasks.exported_model import ExportedModel
+from flobc.studies.results.rounding import count_decimals
 from flobc.studies.site.study_export import verify_export
 from flobc_site.board_link import get_board_name
 from tests.support.running_sites import find_free_ports, require_programs, running_sites
@@ -115,8 +116,9 @@ def test_the_reports_have_the_figures_of_the_delivered_model(tutorial, study, na
         risks = model.score_rows(np.concatenate([part.features for part in parts])).softmax(1)[:, 1].numpy()
         measured = site.figures.performance
         assert (measured.patients, measured.events) == (len(labels), labels.sum())
-        assert measured.metrics["auc"].model.value == pytest.approx(roc_auc_score(labels, risks), abs=5e-4)
-        assert measured.metrics["brier"].model.value == pytest.approx(brier_score_loss(labels, risks), abs=5e-4)
+        for name, compute in (("auc", roc_auc_score), ("brier", brier_score_loss)):
+            found = measured.metrics[name].model
+            assert found.value == round(compute(labels, risks), count_decimals(found.error))
         assert measured.metrics["auc"].model.value > 0.65
         assert (measured.metrics["auc"].minus_alone is None) == (study == "external")
 

@@ -50,7 +50,7 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
     if flow.patients:
         outcome = figures.outcome and _protect(_name_outcome(figures.outcome, encoding), min_patients)
         columns = tuple(
-            _withhold(column) if column.name in figures.withheld_parts else _protect(column, min_patients)
+            _protect(column, min_patients, is_withheld=column.name in figures.withheld_parts)
             for column in _list_public(figures.columns, encoding)
         )
     if EXCLUSIONS in figures.withheld_parts:
@@ -102,11 +102,15 @@ def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]
             hidden.add(place)
             room += counts[place] - min_patients
     if room <= 0:
-        return tuple(Cell(role=cell.role, name=cell.name, count=None) for cell in cells)
+        return _hide_all(cells)
     return tuple(
         Cell(role=cell.role, name=cell.name, count=None if place in hidden else cell.count, is_few=place in few)
         for place, cell in enumerate(cells)
     )
+
+
+def _hide_all(cells: Sequence[Cell]) -> tuple[Cell, ...]:
+    return tuple(Cell(role=cell.role, name=cell.name, count=None) for cell in cells)
 
 
 def _is_few(count: int | None, min_patients: int) -> bool:
@@ -169,15 +173,10 @@ def _keep_values(column: Characteristic, values: Sequence[str]) -> Characteristi
     return Characteristic(name=column.name, kind="category", cells=cells)
 
 
-def _protect(column: Characteristic, min_patients: int) -> Characteristic:
+def _protect(column: Characteristic, min_patients: int, *, is_withheld: bool = False) -> Characteristic:
     has_mean = (column.cells[0].count or 0) >= count_needed_for_mean(min_patients)
-    cells = suppress_cells(column.cells, min_patients)
+    cells = _hide_all(column.cells) if is_withheld else suppress_cells(column.cells, min_patients)
     return Characteristic(name=column.name, kind=column.kind, cells=cells, moments=column.moments if has_mean else None)
-
-
-def _withhold(column: Characteristic) -> Characteristic:
-    cells = tuple(Cell(role=cell.role, name=cell.name, count=None) for cell in column.cells)
-    return Characteristic(name=column.name, kind=column.kind, cells=cells)
 
 
 def _is_solvable(described: SiteFigures, patients: int) -> bool:

@@ -342,7 +342,7 @@ def _build_sites(summary: PerformanceSummary) -> ResultTable:
                 remarks.append("some patients have several rows")
             if figures.withheld_parts:
                 parts = ", ".join(figures.withheld_parts)
-                remarks.append(f"hides {parts}, which could be subtracted from an earlier report")
+                remarks.append(f"hides the counts of {parts}, which could be subtracted from an earlier report")
             if figures.omitted_columns:
                 remarks.append(f"table 1 lacks its last {figures.omitted_columns} columns")
         cells = (report, "; ".join(remarks) or "none")

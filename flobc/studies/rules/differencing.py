@@ -114,11 +114,30 @@ def list_disclosing_parts(
     withheld = []
     for part in sorted(new.sketches.keys() - shown, key=lambda name: (name not in shared, name)) if earlier else ():
         is_close = any(_has_close_count(new, old, part, min_patients) for old in changed)
-        if is_close or _discloses(new, shown & shared | {part}, earlier, min_patients):
+        is_bounded = _combines_hidden_cells(new, earlier, part, min_patients)
+        if is_close or is_bounded or _discloses(new, shown & shared | {part}, earlier, min_patients):
             withheld.append(part)
         else:
             shown.add(part)
     return tuple(withheld)
+
+
+def _combines_hidden_cells(
+    new: CohortSummary, earlier: Iterable[CohortSummary], column: str, min_patients: int
+) -> bool:
+    """A column with a few cell leaves in one form only.
+
+    "Fewer than 5" women and "fewer than 5" men of 8 are 4 each, and a 0 among the men makes the few all women.
+    """
+    cells = new.counts.get(column)
+    before = {
+        frozenset(old.counts[column].items())
+        for old in earlier
+        if _has_same_population(new, old) and column in old.counts
+    }
+    if not cells or not before or frozenset(cells.items()) in before:
+        return False
+    return any(count < min_patients for table in (cells.items(), *before) for _, count in table)
 
 
 def _list_shared(new: CohortSummary, earlier: Iterable[CohortSummary]) -> set[str]:

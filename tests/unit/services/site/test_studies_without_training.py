@@ -172,7 +172,7 @@ def test_a_validation_has_the_auc_of_the_exported_weights_on_all_rows(finished, 
         auc = roc_auc_score(
             [row["outcome"] == "yes" for row in rows], np.hstack([numbers, codes]) @ (weight[1] - weight[0])
         )
-        assert site.figures.performance.metrics["auc"].model.value == pytest.approx(auc, abs=5e-4)
+        assert site.figures.performance.metrics["auc"].model.value == round(auc, 2)  # RESULTS-14
     assert "cannot tell whether their patients trained it" in results.notes[0]
 
 
@@ -360,24 +360,29 @@ def test_two_descriptions_cannot_be_subtracted_without_a_steward(sites, change):
     if change == "row":
         replace_text(south.runner.table, "kuru", "gout")
     propose(sites, "again", schema=json.dumps(schema).encode())
-    if change == "order":
-        reports = [parse_figures(study.reports["south"].figures) for study in south.link.board.studies.values()]
-        assert len({frozenset(figures.columns[2].cells) for figures in reports}) == 1
-    else:
+    if change == "row":
         assert south.get_view("again").waits_for == "steward"
         assert "Compared with relapse" in south.get_view("again").check.findings[0].sentence
+        return
+    first, second = (
+        parse_figures(each.reports["south"].figures).columns[2] for each in south.link.board.studies.values()
+    )
+    if change == "order":
+        assert set(first.cells) == set(second.cells)
+    else:
+        assert {(cell.count, cell.is_few) for cell in second.cells} == {(None, False)}
 
 
-def test_eligibility_criteria_reach_the_report_and_a_small_difference_in_one_cell_warns(sites):
+def test_eligibility_criteria_reach_the_report_and_a_small_difference_in_one_cell_is_withheld(sites):
     """STUDY-17, RESULTS-1. The criterion leaves out many patients, of whom one has another diagnosis."""
     south = sites["south"]
     rows = list(csv.DictReader(south.runner.table.read_text().splitlines()))
     propose(sites)
     digest = propose(sites, "low", task=replace(TASK, where=("level<95",)), sites=("south",))
-    assert "Compared with relapse" in south.get_view("low").check.findings[0].sentence
     south.ask(Approve(digest))
     (result,) = verify_export(export(sites, "low")).results.sites
     assert result.figures.flow.ineligible == sum(float(row["level"]) >= 95 for row in rows) > 20
+    assert result.figures.withheld_parts == ("diagnosis",)
 
 
 def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path, monkeypatch):

@@ -118,6 +118,12 @@ def test_a_subgroup_hides_only_the_column_that_would_count_few_others(site):
     assert site.answer("sex=f", rows=rows) == check
 
 
+def test_two_hidden_cells_do_not_add_up_to_a_shown_one(site):
+    rows = [row | {"ward": "t", "sex": "fm"[place % 2]} if place < 8 else row for place, row in enumerate(ROWS)]
+    checks = [site.answer(*where, rows=rows) for where in ((), ("sex=f",), ("sex=m",))]
+    assert ["ward" in each.figures.withheld_parts for each in checks] == [False, True, True]
+
+
 def test_a_steward_learns_that_losses_reveal_a_table_of_categories(site):
     rows = [{name: row[name] for name in ("sex", "ward", "died")} for row in ROWS]
     assert not site.answer(rows=rows).doubts
