@@ -43,9 +43,11 @@ class _Job:
     found: Check | None = None
     _judged: tuple[object, Check] | None = None
 
-    def judge(self, found: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary]) -> Check:
-        """Return the result of ``judge_check``. The site asks for it several times a second."""
-        if self._judged is None or self._judged[0] != (found, dataset, earlier):
+    def judge(
+        self, found: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, has_ended: bool
+    ) -> Check:
+        """Return the result of ``judge_check``. It can take seconds, so only news for an open study renews it."""
+        if self._judged is None or (not has_ended and self._judged[0] != (found, dataset, earlier)):
             self._judged = (found, dataset, earlier), judge_check(found, dataset, earlier, trains=self.plan.trains)
         return self._judged[1]
 
@@ -89,7 +91,8 @@ class StudyJobs:
                     for item in others
                     if item.is_exact and item.cohort.patients and (item.report or not item.end)
                 }
-                checks[digest] = job.judge(job.found, policy.datasets[name], earlier)
+                own = state.find(digest)
+                checks[digest] = job.judge(job.found, policy.datasets[name], earlier, has_ended=bool(own and own.end))
         return checks
 
     def is_checking(self, study: bytes) -> bool:
