@@ -212,7 +212,7 @@ def _list_notes(delivery: Delivery) -> Iterator[str]:
     proposal = outcome.study.proposed.proposal
     if outcome.stop is not None:
         yield f"{outcome.study.proposed.proposer} stopped the study {proposal.name}: {outcome.stop.reason}"
-        if outcome.reports and outcome.study.consents.keys() - outcome.reports.keys():
+        if outcome.reports and any(status.state == "withdrawn" for status in outcome.statuses.values()):
             yield "It may have seen the first results before it stopped the other sites, so these may be selected."
     if proposal.start is not None and not proposal.start.study:
         yield (
