@@ -65,7 +65,7 @@ _LEFT_OUT = {
     "validators some of it",
     "fault": "their payloads are faulty. Check that it runs the chain's release and task, and that its training does "
     "not diverge",
-    "duplicate": "they are identical to other updates. Check that it trains on its own data",
+    "duplicate": "they are identical to other updates. Two trainers have the same data, or one copies the other",
     "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
     "rule": "the aggregation rule drops updates that differ from the majority",
     "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Fix what keeps the "
@@ -100,7 +100,7 @@ _PLAN_ADVICE = {
 _ADVICE = {
     "harm": "Check the labels and preprocessing of {}, whose updates are left out as harmful.",
     "fault": "Check the release and the task of {}, whose updates are faulty.",
-    "duplicate": "Check the data of {}, whose updates are copies of others.",
+    "duplicate": "Find out who has the same data as {}, or who copies whom, because updates are identical.",
     "too_long": "Check the scale of the data of {}, whose updates are left out as too long.",
     "rule": "Check the data of {}, whose updates the aggregation rule leaves out.",
     "too_few": "Fix the trainers that are rejected, because the updates of {} alone are too few for a step.",

@@ -8,7 +8,8 @@ from flobc.chain.seeded_keys import SEEDED_SALT
 from flobc.protocol.blocks import Reconfigurations
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
-from flobc.protocol.quorum import get_quorum
+from flobc.protocol.quorum import get_fault_tolerance, get_quorum
+from flobc.protocol.trust import get_agreed_sizes
 from flobc.protocol.update_protection import get_protection
 
 
@@ -21,7 +22,19 @@ def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) 
         return "masked, and not scored; but the masks follow from a run's seed, so anyone can remove them"
     later = (item.header.next_configuration for item in reconfigurations)
     sizes = [len(genesis.validators), *(len(each.validators) for each in later if each is not None)]
-    return f"masked, and not scored; {describe_collusion(params, sizes)}"
+    differences = _describe_differences(genesis, min(sizes), has_plans=bool(reconfigurations))
+    return f"masked, and not scored; {describe_collusion(params, sizes)}; {differences}"
+
+
+def _describe_differences(genesis: Genesis, validators: int, *, has_plans: bool) -> str:
+    """Return which sums can be subtracted from each other, and who can cause them."""
+    params = genesis.params
+    if has_plans or params.admission.mode != "allowlist" or params.sync.min_updates < len(genesis.trainers):
+        who = "Kafka's operator" if get_fault_tolerance(validators) else "Kafka's operator or one validator"
+        return f"{who} may keep an update out, and sums with and without a trainer can reveal its update"
+    if params.weights.weight_by != "equal" and not get_agreed_sizes(params.weights).keys() >= set(genesis.trainers):
+        return "each sum has all trainers, but claims can change their weights, and two such sums can reveal an update"
+    return "each sum has all trainers with fixed weights, but another training on the same data can reveal an update"
 
 
 def describe_collusion(params: ChainParams, validators: Iterable[int]) -> str:
@@ -31,5 +44,5 @@ def describe_collusion(params: ChainParams, validators: Iterable[int]) -> str:
     invited = ", which the owner of the invitations can create" if params.admission.mode == "invite" else ""
     return (
         f"only sums of at least {minimum} are readable, unless {colluders} validators collude, or {minimum - 1} "
-        f"trainers{invited}; sums with and without a trainer can reveal its update"
+        f"trainers{invited}"
     )

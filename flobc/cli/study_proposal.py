@@ -26,6 +26,7 @@ from flobc.errors import UsageError
 from flobc.model_export.folder import is_study_folder
 from flobc.ports.sites import SiteClient
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
+from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.site.audit_log import describe_proposal
 from flobc.studies.site.directory import MODEL
 from flobc.studies.site.earlier_model import Origin, load_origin
@@ -113,7 +114,7 @@ _terms_options = bundle(
     option(
         "--min-sites",
         whole(1, 256),
-        "fewest sites of the study, and of each step (default: 3; without training: 1)",
+        "fewest sites of the study, and of each step (default: 3; with secure aggregation: all; without training: 1)",
         section=_TERMS,
     ),
     option("--min-validators", whole(1, 256), "fewest sites that also validate (default: 2)", section=_TERMS),
@@ -211,6 +212,8 @@ def propose(
         views = [find_study(overview, proposal.name) for proposal in proposals]
         for title, value in show_weights(read_study(client, overview, views[0])) if len(views) == 1 else ():
             console.say(f"{title}: {value}")
+    for clause in (*list_variations(proposals[0]), *views[0].conflicts):
+        console.warn(f"Stewards must decide about this study, because {clause}.")
     hint = (
         f"Proposed to {', '.join(proposals[0].sites)}. Each steward reviews it with: flobc study approve {terms.name}"
         f"   Follow it with: flobc study show {terms.name} {location.describe_options()}"

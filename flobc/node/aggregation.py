@@ -23,7 +23,7 @@ from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Vector
-from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_lengths
+from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_masked
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.round_results import (
     WeightedUpdate,
@@ -154,7 +154,7 @@ class UpdateEngine:
         """
         try:
             if self._masked is not None:
-                validate_lengths(self._masked, read())
+                validate_masked(self._masked, read(), header.trainer)
                 return CheckedPayload(None, Fault.NONE)
             if base is None:
                 result = CheckedPayload(None, Fault.NONE)

@@ -28,6 +28,8 @@ from flobc.protocol.masking import (
 from flobc.protocol.messages import MaskedFields
 from flobc.protocol.update_protection import MASKED, get_protection
 
+_AUTHOR_TAG = tagged("Author", b"")
+
 
 class MaskedUpdate(NamedTuple):
     """The payload of a masked update, its part of the header, and how many of its values had to be clipped."""
@@ -61,7 +63,7 @@ def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold:
     secrets = (trainer.masking.derive_secret(tagged("Peak", trainer.base + bytes([at]))) for at in range(len(largest)))
     peaks = map(encode_peak, largest, cohort.exponents, (int.from_bytes(each[:8]) for each in secrets))
     fields = MaskedFields(dealing.share_digests, mask_peaks([*peaks, 0], dealing.seeds))
-    return MaskedUpdate((dealing.boxes, *map(bytes, chunks)), fields, clipped)
+    return MaskedUpdate((dealing.boxes + _AUTHOR_TAG + trainer.key, *map(bytes, chunks)), fields, clipped)
 
 
 def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds) -> None:
@@ -69,10 +71,17 @@ def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds)
         coding.add(index, chunk, mask, sign)
 
 
-def validate_lengths(coding: MaskedCoding, chunks: Sequence[bytes]) -> None:
-    """Check a masked payload. Any bytes of the right length are numbers. **Raises** PayloadFault (``bad_length``)."""
+def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes], trainer: bytes) -> None:
+    """Check a masked payload that ``trainer`` has signed. Any bytes of the right length are numbers (MASK-7, MASK-15).
+
+    **Raises** PayloadFault (``bad_length``, or ``bad_keys`` for a copy of another trainer's payload).
+    """
     if [len(chunks[index]) for index in range(1, len(chunks))] != coding.chunk_bytes:
         raise PayloadFault("bad_length", "a masked update whose chunks do not fit the model")
+    # A payload of release 1.0.0 names no author. A copy without the name is another payload, and displaces nothing.
+    ending = bytes(chunks[0][-len(_AUTHOR_TAG + trainer) :])
+    if ending.startswith(_AUTHOR_TAG) and not ending.endswith(trainer):
+        raise PayloadFault("bad_keys", "a masked update that names another trainer as its author")
 
 
 def open_chunk(coding: MaskedCoding, index: int, payloads: Sequence[Sequence[bytes]], seeds: Seeds) -> bytearray:

@@ -67,6 +67,7 @@ from flobc.protocol.params import (
     ChainParams,
     get_sizes,
 )
+from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import validate_protection
 from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_count
@@ -342,6 +343,8 @@ def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Giv
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if values["validator_partition"] == BY_SITE:
         yield {"validators": values["trainers"]}, f"--validator-partition {BY_SITE}"
+    if _needs_all_updates(values):
+        yield {"min_updates": values["trainers"]}, "--secure-aggregation with fewer than 4 validators"
     if purpose not in WITH_SERVICES and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
     if values["schedule"] != "constant" and ("schedule" in asked or not values["schedule_rounds"]):
@@ -354,6 +357,12 @@ def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Giv
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
         yield privacy_defaults.derive_training(values, asked, has_end=_has_end(purpose, asked)), "differential privacy"
+
+
+def _needs_all_updates(values: Given) -> bool:
+    """Return whether one validator could keep a known trainer out of a masked sum, by not voting on its update."""
+    is_known = values["admission"] == "allowlist"
+    return bool(values["secure_aggregation"] and is_known and not get_fault_tolerance(values["validators"]))
 
 
 def _has_site_sizes(values: Given) -> bool:

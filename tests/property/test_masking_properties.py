@@ -22,6 +22,7 @@ from flobc.node.masked_updates import apply_masked_sum, build_masked_coding, ope
 from flobc.protocol import masking
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.consensus import round_decisions, unmasking
+from flobc.protocol.encoding import tagged
 from flobc.protocol.masking import Party, open_box
 from flobc.protocol.messages import Endorsement, Fault, SeedShares, UpdateHeader, sign
 from flobc.protocol.roles import masking_duties
@@ -50,9 +51,9 @@ class Attack:
     def run(self, steps):
         deal = masked_updates.deal
 
-        def watch(*arguments):
-            dealing = deal(*arguments)
-            self.dealings[dealing.boxes] = dealing
+        def watch(trainer, threshold):
+            dealing = deal(trainer, threshold)
+            self.dealings[dealing.boxes + tagged("Author", trainer.key)] = dealing
             return dealing
 
         with pytest.MonkeyPatch.context() as patch:

@@ -146,6 +146,8 @@ def _print_studies(overview: Overview, console: Console) -> None:
         fields.append(
             (f"data set {name}", f"{spent}; {budget}; {consent}; hides fewer than {dataset.min_patients} patients")
         )
+        if dataset.masked_sums:
+            fields.append((f"masked sums of {name}", dataset.describe_masked_sums()))
     fields += ((f"member {name}", str(overview.members[name])) for name in overview.list_offline(overview.members))
     own = overview.get_presence(overview.name).protocol
     fields += (
@@ -191,7 +193,8 @@ def _require_fit(views: list[StudyView]) -> None:
                 f"study, or run: flobc study decline {view.series or view.name}"
             )
         if view.check and view.waits_for == "steward":
-            warnings = " ".join(item.sentence for item in view.check.findings if item.level == "warning")
+            found = (item.sentence for item in view.check.findings if item.level == "warning")
+            warnings = " ".join((*found, *(f"The study {clause}." for clause in view.conflicts)))
             raise DataError(f"The check of {view.name} has a new warning. {warnings} To accept it, approve again.")
 
 
@@ -212,8 +215,11 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
         _warn_of_sizes(location, overview, console)
         if digest is None:
             _confirm(name, [read_review(client, overview, view) for view in chosen], console)
-        elif not compute_review_digest(views).hex().startswith(digest):
-            raise UsageError(f"The study {name} now has another digest; review it with: flobc study show {name}")
+            digest = compute_review_digest(views).hex()
+            views = find_studies(read_running(client), name)  # a conflict may have arisen while the steward read
+        if not compute_review_digest(views).hex().startswith(digest):
+            cause = ", which covers its conflicts" if any(view.conflicts for view in views) else ""
+            raise UsageError(f"The study {name} now has another digest{cause}; review it with: flobc study show {name}")
         for view in reversed(chosen):  # the first is checked again, and its findings count for all of a series
             ask_site(client, Approve(view.digest))
         views = [

@@ -1,4 +1,4 @@
-"""What a site decides, as pure functions of its stored state (STUDY-8..STUDY-10).
+"""What a site decides, as pure functions of its stored state (STUDY-8..STUDY-10, STUDY-27).
 
 **Theory of operation.** A site has one *participation* for each study that it has answered. It holds the slot, the
 reserved privacy and the one chain for which the consent was used. The caller stores each new state durably, and only
@@ -29,6 +29,7 @@ from flobc.studies.rules.board import MAX_REASON_BYTES, QUOTA_BYTES, Board, Boar
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort
 from flobc.studies.rules.disclosure import Exposure, describe_misfit, may_validate
+from flobc.studies.rules.masked_sums import SumTerms, build_sum_terms, describe_conflict
 from flobc.studies.rules.policy import Rule, SitePolicy
 from flobc.study_proof.documents import require, validate_text
 from flobc.study_proof.federation import FederationFile
@@ -37,6 +38,7 @@ from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.records import (
     BoardRecord,
     Consent,
+    Proposal,
     Report,
     Status,
     decode_body,
@@ -77,6 +79,7 @@ class Participation:
         exposure: What the model that the site measures has seen of them.
         report: What the site publishes at the end.
         protocol: The study's protocol version.
+        sums: The terms of the study's sums. A state of format 1 lacks them until ``apply_board`` adds them.
     """
 
     study: Digest
@@ -98,6 +101,7 @@ class Participation:
     exposure: Exposure = Exposure()
     report: Report | None = None
     protocol: U16 = PROTOCOL_VERSION
+    sums: SumTerms = field(default_factory=SumTerms)
 
     @property
     def is_exact(self) -> bool:
@@ -112,10 +116,11 @@ class Participation:
 
 @dataclass(frozen=True)
 class Approval:
-    """A steward's approval of a study, with the topics of the warnings that the site had shown by then."""
+    """A steward's approval of a study, with the topics of the warnings and the conflicting studies at that time."""
 
     study: Digest
     accepted: tuple[str, ...]
+    conflicts: tuple[Digest, ...] = ()
 
     def covers(self, check: Check) -> bool:
         """Return whether a check has neither an error nor a new kind of warning."""
@@ -220,6 +225,53 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
     return None
 
 
+def list_trainings(state: SiteState) -> list[Participation]:
+    """Return the studies in which the site has published updates, or still may: its account of sums (STUDY-27)."""
+    return [item for item in state.participations if item.consent and item.updates]
+
+
+def find_conflicts(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> dict[bytes, str]:
+    """Return the studies with which an unanswered one can reveal masked updates: a clause by id (STUDY-27).
+
+    All data sets count, because the site cannot know which of them share patients, here or at other sites.
+    """
+    if _get_name(state, study) not in study.proposal.trainers:
+        return {}
+    terms = build_sum_terms(study.proposal)
+    check = site.checks.get(study.id)
+    found = {}
+    for item in list_trainings(state):
+        has_other_data = check is not None and check.data not in ("", item.data)
+        found[item.study] = describe_conflict(terms, item.sums, item.name, has_other_data=has_other_data)
+    # The sums of the other sites alone expose this one, so the decision must not be left to their stewards.
+    for key, other in board.studies.items() if terms.is_masked else ():
+        if key not in found and other.started and set(other.started.trainers) & set(terms.trainers):
+            proposal = other.proposed.proposal
+            theirs = replace(build_sum_terms(proposal), trainers=other.started.trainers)
+            found[key] = describe_conflict(terms, theirs, proposal.name)
+    return {key: clause for key, clause in found.items() if clause}
+
+
+def _complete_account(state: SiteState, board: Board) -> SiteState:
+    """Return the state with the terms of the sums that an earlier release has not stored."""
+    for item in list_trainings(state):
+        if item.sums.trainers:
+            continue
+        if item.proof is not None and item.has_readable_proof:
+            state = _set(state, replace(item, sums=build_sum_terms(decode_body(Proposal, item.proof.proposal))))
+        elif listed := board.studies.get(item.study):
+            state = _set(state, replace(item, sums=build_sum_terms(listed.proposed.proposal)))
+    return state
+
+
+def _drop_outdated_approval(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> SiteState:
+    """Return the state without the approval of an unanswered study, if a conflict has arisen since it was given."""
+    approval = state.find_approval(study.id)
+    if approval is None or find_conflicts(site, state, board, study).keys() <= set(approval.conflicts):
+        return state
+    return replace(state, approved=tuple(other for other in state.approved if other != approval))
+
+
 def has_forgotten(state: SiteState, board: Board) -> bool:
     """Return whether the board has a consent of this site that its state lacks, even under a former key."""
     return any(_list_forgotten(state, board)) or find_unknown_consent(state, board) is not None
@@ -261,6 +313,7 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     known = state.federation.versions
     if board.federation.versions[: len(known)] == known:
         state = replace(state, federation=board.federation)
+    state = _complete_account(state, board)
     for item in state.participations:
         if item.proof is None and item.end is None and _has_used(state, board.studies.get(item.study)):
             state = _end_forgotten(state, item)
@@ -275,6 +328,7 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     unanswered = list_unanswered(state, board, now_s)
     known_before = len(state.participations)
     for study in unanswered:
+        state = _drop_outdated_approval(site, state, board, study)
         if refusal := find_refusal(site, state, study):
             state = decline(state, study, refusal)
         elif study.id in site.checks and _has_its_turn(state, board, study):
@@ -316,16 +370,20 @@ def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: 
         raise DataError(problem)
     # Only the first open study of a series is checked when a steward approves them all.
     alike = (key for key, other in board.studies.items() if key == study_id or _is_same_series(study, other.proposed))
-    return approve_data(state, study_id, [site.checks[key] for key in alike if key in site.checks])
+    shown = [site.checks[key] for key in alike if key in site.checks]
+    state = _drop_outdated_approval(site, state, board, study)
+    return approve_data(state, study_id, shown, find_conflicts(site, state, board, study))
 
 
-def approve_data(state: SiteState, study_id: bytes, shown: Iterable[Check]) -> SiteState:
+def approve_data(
+    state: SiteState, study_id: bytes, shown: Iterable[Check], conflicts: Iterable[bytes] = ()
+) -> SiteState:
     """Return the state in which a study may use the data that passes its next check, even if it has started.
 
-    The steward accepts the warnings of the checks ``shown``.
+    The steward accepts the warnings of the checks ``shown``, and the ``conflicts`` with the studies of these ids.
     """
     topics = {item.topic for check in shown for item in check.findings if item.level == "warning"}
-    approval = Approval(study_id, tuple(sorted(topics)))
+    approval = Approval(study_id, tuple(sorted(topics)), tuple(conflicts))
     return state if state.find_approval(study_id) else replace(state, approved=(*state.approved, approval))
 
 
@@ -593,7 +651,9 @@ def _reserve(study: ProposedStudy, name: str) -> Participation:
     noise = proposal.genesis.params.privacy.noise
     updates = proposal.rounds if name in proposal.trainers else 0
     expires_s = min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1)
-    item = Participation(study.id, proposal.name, proposal.dataset, noise, updates, expires_s)
+    item = Participation(
+        study.id, proposal.name, proposal.dataset, noise, updates, expires_s, sums=build_sum_terms(proposal)
+    )
     return replace(item, is_scored_on=not updates, has_chain=bool(proposal.rounds), protocol=proposal.genesis.version)
 
 
@@ -630,12 +690,13 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
         return []
     approval = (name, _name_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
-    return [
+    rules = [
         rule
         for rule in dataset.approve
         if rule.matches(study, _get_name(state, study), dataset.delta, is_reviewed=is_reviewed)
         and _is_start_agreed(board, study, rule.min_sites)
     ]
+    return rules if rules and not find_conflicts(site, state, board, study) else []
 
 
 def has_used_quota(state: SiteState, study: ProposedStudy, now_s: int) -> bool:

@@ -18,6 +18,7 @@ from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.protocol.params import PICO, PrivacyParams
 from flobc.protocol.update_protection import get_protection
 from flobc.studies.rules.allowed_hosts import ALLOWED_HOST
+from flobc.studies.rules.masked_sums import list_variations
 from flobc.study_proof.proposals import ProposedStudy
 
 FEWEST_EXAMPLES = 256
@@ -68,6 +69,7 @@ class Rule(FileModel):
         reads_all = bool(params.privacy.noise or training.epochs)
         return (
             get_protection(params).is_confidential
+            and not list_variations(proposal)
             and not proposal.keep_updates
             and params.aggregation.rule == MEAN
             # With one huge size, a site would control the model, and the public models would reveal its updates.

@@ -24,7 +24,9 @@ from flobc.studies.rules.consent import (
     Wait,
     compute_spent,
     compute_spent_with,
+    find_conflicts,
     find_pause,
+    list_trainings,
 )
 from flobc.studies.rules.disclosure import release_figures
 from flobc.studies.rules.presence import MemberPresence
@@ -101,6 +103,7 @@ class StudyView(_Model):
         awaited: The sites that may still report.
         ignored: Sentences about the reports that have no effect.
         protocol: Its protocol version.
+        conflicts: Until this site answers, a clause for each study with which this one can reveal masked updates.
     """
 
     digest: bytes
@@ -129,6 +132,7 @@ class StudyView(_Model):
     awaited: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
     protocol: int = PROTOCOL_VERSION
+    conflicts: tuple[str, ...] = ()
 
     @property
     def has_changed_data(self) -> bool:
@@ -143,7 +147,10 @@ class StudyView(_Model):
 
 
 class DatasetView(_Model):
-    """A data set with its ``budget``. ``spent`` includes what is reserved, and is None after any use without noise."""
+    """A data set with its ``budget``. ``spent`` includes what is reserved, and is None after any use without noise.
+
+    ``masked_sums`` has the sites of each study with secure aggregation in which it trains or has trained.
+    """
 
     path: str
     budget: float | None
@@ -151,6 +158,11 @@ class DatasetView(_Model):
     spent: float | None
     has_standing_consent: bool
     min_patients: int = FEWEST_PERSONS
+    masked_sums: dict[str, tuple[str, ...]] = Field(default_factory=dict)
+
+    def describe_masked_sums(self) -> str:
+        """Return the studies with secure aggregation and their sites, or an empty text."""
+        return "; ".join(f"{study} ({', '.join(sites)})" for study, sites in self.masked_sums.items())
 
 
 class PendingChange(_Model):
@@ -249,6 +261,7 @@ class Overview(_Model):
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
     """Return the site's data sets by name."""
     views = {}
+    masked = [item for item in list_trainings(state) if item.sums.is_masked]
     for name, dataset in site.policy.datasets.items():
         spent = compute_spent(state.participations, name, dataset.delta)
         views[name] = DatasetView(
@@ -258,6 +271,7 @@ def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
             min_patients=dataset.min_patients,
             spent=spent if isfinite(spent) else None,
             has_standing_consent=bool(dataset.approve) and find_pause(state, name) is None,
+            masked_sums={item.name: item.sums.trainers for item in masked if item.dataset == name},
         )
     return views
 
@@ -281,7 +295,7 @@ def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[P
         if item.proof is not None and is_hidden and item.has_readable_proof:
             started = read_proof(item.proof)
             studies[item.study] = BoardStudy(started.proposed, started=started)
-    return [_describe_study(site, state, study) for study in studies.values()]
+    return [_describe_study(site, state, board, study) for study in studies.values()]
 
 
 def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, ...]:
@@ -291,7 +305,7 @@ def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, .
     return tuple({**own, **board.list_unanswerable()}.values())
 
 
-def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyView:
+def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStudy) -> StudyView:
     proposed = study.proposed
     proposal = proposed.proposal
     sites = {name: _find_answer(study, name) for name in proposal.sites}
@@ -320,6 +334,7 @@ def _describe_study(site: Site, state: SiteState, study: BoardStudy) -> StudyVie
         protocol=proposal.genesis.version,
         check=_describe_check(site, proposed, is_waiting=is_waiting),
         trainers=study.started.trainers if study.started else proposal.trainers,
+        conflicts=tuple(find_conflicts(site, state, board, proposed).values()) if is_waiting else (),
     )
 
 

@@ -79,7 +79,10 @@ def build_proposal(
     counted = [card for card in invited if card.name not in terms.held_out]
     if not counted:
         raise UsageError("--hold-out leaves no site to train; to measure a model, use --start-from with --rounds 0.")
-    min_sites = _count_min_sites(terms, counted, is_masked=bool(given.get("secure_aggregation")))
+    is_masked = bool(given.get("secure_aggregation"))
+    min_sites = _count_min_sites(terms, counted, is_masked=is_masked)
+    if is_masked and _lacks_sizes(terms, counted):  # otherwise one site's claim could move the others' weights
+        given = {"weight_by": "equal", **given}
     schema = b""
     if isinstance(task, TaskUri):
         task = task if origin is None else continue_task(origin, task)
@@ -121,6 +124,11 @@ def build_series(
     version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample, origin: Origin | None
 ) -> list[Proposal]:
     """Return the same proposal once for each invited site, with this site held out. **Raises** UsageError."""
+    if given.get("secure_aggregation"):
+        raise UsageError(
+            "--leave-one-site-out would undo --secure-aggregation, because the sums of its studies together reveal "
+            "each site's update; use --hold-out for one site."
+        )
     invited = _choose_sites(version, terms, origin)
     if not 2 <= len(invited) <= MAX_OPEN_PROPOSALS:
         raise UsageError(f"--leave-one-site-out needs 2 to {MAX_OPEN_PROPOSALS} sites; choose them with --sites.")
@@ -158,12 +166,19 @@ def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
 
 
 def _count_min_sites(terms: Terms, counted: list[Card], *, is_masked: bool) -> int:
-    min_sites = terms.min_sites or (min(FEWEST_HIDING, len(counted)) if terms.is_training else 1)
+    # If a masked sum needs every site, nobody gains a second sum by keeping one out (STUDY-27).
+    usual = len(counted) if is_masked else min(FEWEST_HIDING, len(counted))
+    min_sites = terms.min_sites or (usual if terms.is_training else 1)
     if min_sites > len(counted):
         raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
     if is_masked and min_sites < MIN_MASKED_UPDATES:
         raise UsageError(f"{explain_masking_minimum('site')}; invite more sites, or raise --min-sites.")
     return min_sites
+
+
+def _lacks_sizes(terms: Terms, trainers: list[Card]) -> bool:
+    """Return whether the researcher has given no size, and the study has no approved one for some site."""
+    return not terms.sizes and (terms.sizes is None or not all(card.sizes[terms.dataset] for card in trainers))
 
 
 def _count_validators(terms: Terms, trainers: list[Card]) -> int:

@@ -34,6 +34,7 @@ from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import compute_trainer_budget
+from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN
 from flobc.studies.rules.recomputing import count_update_bytes
 from flobc.studies.site.dataset_sizes import compare_with_claims, show_shares
@@ -79,8 +80,12 @@ class Review:
 
 
 def compute_review_digest(views: Sequence[StudyView]) -> bytes:
-    """Return the digest that a steward approves: that of a study, or one over all studies of a series."""
-    return views[0].digest if len(views) == 1 else sha256(b"".join(view.digest for view in views)).digest()
+    """Return the digest that a steward approves: that of a study, or one over all studies of a series.
+
+    It also covers their conflicts with other studies, so that no steward accepts one that the review did not show.
+    """
+    parts = [part for view in views for part in (view.digest, *map(str.encode, view.conflicts))]
+    return parts[0] if len(parts) == 1 else sha256(b"".join(parts)).digest()
 
 
 def describe_views(views: Sequence[StudyView]) -> dict[str, Any]:
@@ -95,6 +100,7 @@ def describe_review(review: Review) -> dict[str, Any]:
     genesis = proposal.genesis
     return {
         **review.view.model_dump(mode="json"),
+        "digest": compute_review_digest([review.view]).hex(),
         "site_table": describe_site_table(review.view.site_table),
         "purpose": proposal.purpose,
         "min_sites": proposal.min_sites,
@@ -119,7 +125,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     proposal = review.study.proposal
     yield "study", f"{proposal.name}, proposed by {view.proposer}"
     yield "purpose", proposal.purpose
-    yield "digest", view.digest.hex()
+    yield "digest", compute_review_digest([view]).hex()
     yield "stage", view.describe_stage() + (view.reason and f", because {view.reason}")
     if not is_current(view.protocol):
         yield "version", f"the old protocol version {view.protocol}; this release shows the study, but cannot run it"
@@ -140,6 +146,7 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield "privacy", _show_privacy(review)
         yield from _show_readers(review)
     yield "report", _show_report(review)
+    yield from (("conflict", clause) for clause in view.conflicts)
     yield from (("caution", sentence) for sentence in _list_cautions(review))
     yield from (("caution", sentence) for sentence in compare_with_claims(view.site_table))
     if proposal.rounds and (note := describe_site_scores(proposal.genesis.params, len(_list_validators(review)))):
@@ -428,11 +435,16 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
         yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
     published = "scores" if has_scores(proposal.genesis) else "metrics"
     yield f"{published} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
-    yield "models go to", "the sites that take part, and whomever they pass them on to"
+    if get_protection(params) is ENCRYPTED:
+        yield "models go to", f"the sites that take part; a later study with --start-from shows one to {everyone}"
+    else:
+        yield "models go to", f"{everyone}, who can add up each round's updates"
 
 
 def _list_cautions(review: Review) -> Iterator[str]:
     proposal = review.study.proposal
+    if review.view.has_changed_data and get_protection(proposal.genesis.params) is MASKED:
+        yield "the sums before and after a change of the data can reveal how this site's update has changed"
     if review.view.stage != "proposed":
         return
     if proposal.files:
@@ -457,8 +469,8 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
         yield f"the rule {rule} may make a step from fewer sites than the minimum, so models may reveal single updates"
     if not has_scores(proposal.genesis):
         yield "no update is scored, so a site with a mistake keeps its weight, and one site can stop all progress"
-        if proposal.min_sites < len(proposal.trainers):
-            yield "if a site misses a round, the sums before and after it differ by about its update; see --min-sites"
+    for variation in list_variations(proposal):
+        yield f"two sums of this study can reveal a site's update, because {variation}"
     if proposal.keep_updates:
         size_bytes = count_update_bytes(proposal)
         kept = "masked updates" if get_protection(proposal.genesis.params) is MASKED else "updates"

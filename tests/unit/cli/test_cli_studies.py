@@ -341,3 +341,21 @@ def test_a_founder_is_told_if_one_lost_key_would_freeze_the_members(flobc, count
         flobc(f"site init {name}")
     cards = " ".join(f"{name}/{name}.card" for name in NAMES[:count])
     assert ("lost or stolen" in flobc(f"federation new trial {cards} --kafka localhost:9092")) == (count == 3)
+
+
+def test_a_steward_approves_only_the_conflicts_that_the_review_has_shown(flobc, sites):
+    """STUDY-27."""
+    masked = f"synthetic --secure-aggregation {TERMS}"
+    assert "would undo --secure-aggregation" in flobc(f"study propose cv {masked} --leave-one-site-out", 2)
+    assert "Stewards must decide" not in flobc(f"study propose all {masked}")
+    flobc(f"study propose most {masked} --hold-out west")
+    review = " ".join(show(flobc, sites, "most").split())
+    assert "models go to every member of oncology (east, north, south, west) and Kafka's operator" in review
+    approve(flobc, sites, "all")
+    assert "covers its conflicts" in flobc(re.search(r"Consent with: flobc (.*)", review)[1], 2)
+    assert re.search(
+        r"conflict all has other sites, .* above all of west", " ".join(show(flobc, sites, "most").split())
+    )
+    assert "south consents to most" in approve(flobc, sites, "most")
+    account = "masked sums of patients all (east, north, south, west); most (east, north, south)"
+    assert account in " ".join(flobc("study show --dir south").split())

@@ -10,9 +10,12 @@ import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from flobc.adapters.grpc.clients import require_block_layout
+from flobc.adapters.memory_stores import MemoryModels
 from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.update_readers import describe_readers
 from flobc.errors import UsageError
+from flobc.node.learning_engine import LearningEngine
+from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Backstop, Closing, find_body_defect
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
@@ -138,6 +141,19 @@ def test_the_statement_of_who_can_read_names_each_way(mode, creator):
     said = describe_readers(build_genesis(4, 4, build_masked_params(mode=mode)))
     assert f"only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers{creator or ';'}" in said
     assert said.endswith("sums with and without a trainer can reveal its update")
+
+
+@pytest.mark.parametrize(
+    ("validators", "changes", "words"),
+    [
+        (4, {}, "Kafka's operator may keep an update out"),
+        (3, {}, "or one validator may keep an update out"),
+        (3, {"min_updates": 4}, "claims can change their weights"),
+        (3, {"min_updates": 4, "weight_by": "equal"}, "all trainers with fixed weights"),
+    ],
+)
+def test_the_statement_of_who_can_read_says_who_can_change_a_sum(validators, changes, words):
+    assert words in describe_readers(build_genesis(validators, 4, build_masked_params(mode="allowlist", **changes)))
 
 
 def test_the_largest_records_fit_into_the_log(chain):
@@ -339,6 +355,32 @@ def test_without_enough_shares_the_round_closes_at_a_deadline(chain):
     chain.expire()
     assert chain.commit(chain.genesis.initial_model).header.unmasking is None
     assert {reason for _, reason in chain.outcomes()} == {"NOT_UNMASKED"}
+
+
+def test_invalid_copy_that_enters_the_log_first_displaces_nothing(chain):
+    """MASK-15, ROUND-11."""
+    original, *others = chain.train(0, 1, 2)
+    copy = sign(replace(original, trainer=chain.trainers[3].public_key), chain.trainers[3])
+    chain.payloads[copy.update_id] = chain.payloads[original.update_id]
+    engine = LearningEngine(None, chain.genesis, MemoryModels(), chain.payloads.get)
+    chain.faults(copy, Fault.NONE, *[engine.find_fault(copy.update_id, copy)] * 2)
+    for header in (original, *others):
+        chain.decide(header, fault=engine.find_fault(header.update_id, header))
+    finish(chain)
+    assert chain.outcomes() == [(3, "FAULT"), (0, "ACCEPTED"), (1, "ACCEPTED"), (2, "ACCEPTED")]
+
+
+@pytest.mark.parametrize(("given", "is_opened"), [({}, False), ({"min_updates": 3}, True)])
+def test_a_withheld_vote_opens_no_sum_by_default(given, is_opened):
+    """MASK-8: one of three validators does not vote on the first update."""
+    settings, _ = resolve({"task": "synthetic", "secure_aggregation": True, "trainers": 4, "validators": 3, **given})
+    chain = MaskedChain(validators=3, min_updates=settings.params.sync.min_updates).record_keys()
+    first, *others = chain.train()
+    chain.faults(first, Fault.NONE, Fault.NONE)
+    chain.decide(*others)
+    chain.expire()
+    chain.open_sum()
+    assert any(isinstance(each, SeedShares) for each in chain.validator_processes[0].sent) == is_opened
 
 
 def test_masks_that_do_not_cancel_give_no_step(chain):

@@ -25,7 +25,7 @@ from flobc.study_proof.federation import (
     build_next_version,
 )
 from flobc.study_proof.records import Consent, Status, decode_body
-from tests.support.masked_chain import build_masked_params
+from tests.support.masked_studies import build_masked_proposal
 from tests.support.studies import (
     CARDS,
     CODE,
@@ -116,12 +116,9 @@ def test_a_budget_holds_across_studies():
     assert 0 < get_spent(settle(left, end, 1)) < 1
 
 
-MASKED = replace(GENESIS, params=build_masked_params(weight_by="examples"))
-
-
 def test_a_site_that_requires_secure_aggregation_trains_in_no_other_study():
     sites = Sites("require_secure_aggregation: true, approve: [{code: none}]")
-    assert len(sites.propose(build_proposal("hidden", genesis=MASKED)).consents) == 4
+    assert len(sites.propose(build_masked_proposal("hidden")).consents) == 4
     assert (
         "only for studies with --secure-aggregation" in sites.propose(build_proposal("read")).statuses["south"].reason
     )
@@ -131,7 +128,7 @@ def test_a_site_that_requires_secure_aggregation_trains_in_no_other_study():
 
 def test_invalid_masked_study_that_one_validator_could_start():
     """MASK-1."""
-    record = sign("north", build_proposal(genesis=MASKED, min_validators=1))
+    record = sign("north", build_masked_proposal(min_validators=1))
     assert "at least 2 validators" in apply_record(Sites().board, encode(record)).last_problem
 
 
