@@ -201,9 +201,7 @@ class MemorySites(dict):
 
     def _wait_for_links(self):
         def is_current(link, records):
-            board = link.board
-            has_all = board is not None and len(board.seen) + sum(board.ignored.values()) == records
-            return link.is_idle and has_all
+            return link.is_idle and link.board is not None and link.position == records
 
         def have_read():
             if self.is_away:

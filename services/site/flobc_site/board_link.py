@@ -65,12 +65,14 @@ class BoardLink:
 
     Attributes:
         board: The state after the newest record. It is None until all records from before the start are read.
+        position: The offset of the first record that ``board`` lacks.
         problem: Why the board cannot be read or written at present, or None.
         news: Set whenever ``board`` changes.
     """
 
     def __init__(self, open_topic: Callable[[], Topic], federation: FederationFile) -> None:
         self.board: Board | None = None
+        self.position = 0
         self.problem: str | None = None
         self.news = threading.Event()
         self._open_topic = open_topic
@@ -132,6 +134,7 @@ class BoardLink:
                 if board is not self.board:
                     self.board = board
                     self.news.set()
+                self.position = position
             while self._outbox:
                 record = self._outbox[0]
                 sending.append(topic.append(record.site, encode(record)))
