@@ -195,7 +195,7 @@ def test_merged_statistics_give_the_encoding_of_the_pooled_training_rows(flobc):
     pooled = np.array([float(cell) for table in tables for cell in table.columns["first"]])
     first, _, ward = schema["columns"]
     assert (first["mean"], first["scale"]) == pytest.approx((pooled.mean(), pooled.std()), rel=1e-5)
-    assert ward == {"name": "ward", "kind": "category", "values": ["a", "b"]}
+    assert ward == {"name": "ward", "kind": "category", "format": "codes", "values": ["a", "b"]}
     assert schema["label"]["classes"] == ["no", "severe", "yes"]
     flobc("run --data own --schema schema.json --rounds 1 --validators 1 --dir run")
 
@@ -210,7 +210,7 @@ def test_statistics_hide_rare_values(flobc):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"ward": "3"}, "'ward' is a category in a.json, but a number in b.json"),
+        ({"ward": "3.5"}, "'ward' is a category in a.json, but a number in b.json"),
         ({"words": ("No", "Yes")}, "b.json has the class 'No', but a.json has 'no'"),
     ],
 )
@@ -292,7 +292,7 @@ NUMBERS = np.random.default_rng(0).normal(5, 2, 200).round(2)
     [
         ("c", ["F", "M"] * 100, ["female", "male"] * 100, "Only south.json has 'female', 'male' in column 'c'"),
         ("c", NUMBERS, NUMBERS * 10, "in column 'c', but north.json has"),
-        ("c", [0, 0, 1, 1] * 50, [1, 1, 2, 2] * 50, "in column 'c', but north.json has"),
+        ("c", [0, 0, 1, 1] * 50, [1, 1, 2, 2] * 50, "Only south.json has '2' in column 'c'"),
         ("c", NUMBERS, [""] * 200, "south.json has no values in column 'c'"),
         ("y", NUMBERS, NUMBERS * 10, "in column 'y', but north.json has"),
         ("y", ["no", "yes"] * 100, [0, 1] * 100, "Only south.json has '0', '1' in column 'y'"),

@@ -128,15 +128,15 @@ def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
             "of a party with another class."
         )
     outcome = Label(merged.name, classes, merged.mean, merged.scale, missing=merged.missing, limits=merged.limits)
-    events = {label.event: label.file for label, _, _ in parties if label.event}
-    if len(events) > 1:
-        raise DataError(f"{' and '.join(events.values())} have different events; give all the same --event.")
     inputs = [_merge([columns[name] for _, columns, _ in parties]) for name in sorted(parties[0][1])]
     _require_one_grouping([part for _, columns, _ in parties for part in columns.values()])
     warnings = _compare_classes(parties) if classes else _compare(merged, [label for label, _, _ in parties])
     for column in inputs:
         warnings += _compare(column, [columns[column.name] for _, columns, _ in parties])
     if len(classes) == 2 or any(column.kind == "time" for column in inputs):
+        events = {label.event: label.file for label, _, _ in parties if label.event}
+        if len(events) > 1:
+            raise DataError(f"{' and '.join(events.values())} have different events; give all the same --event.")
         outcome = outcome.with_event(next(iter(events), guess_event(classes)))
     encoding = TableEncoding(outcome, tuple(inputs), split_by)
     return read_encoding(encoding.to_json(), "The merged schema"), shorten(warnings)
