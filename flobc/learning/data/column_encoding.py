@@ -36,6 +36,7 @@ from flobc.learning.data.export_conventions import (
     PLACEHOLDER_DAYS,
     UNDETECTED,
     UNKNOWN,
+    is_usual_missing_code,
     split_words,
     suspect_missing_codes,
 )
@@ -390,6 +391,16 @@ def _substitute_limit(cell: str, decimal: str) -> float:
 def list_declared_limits(column: Column) -> tuple[tuple[str, float], ...]:
     """Return the limits that would be read differently if the column did not list them."""
     return tuple(pair for pair in column.limits if all(_substitute_limit(pair[0], sign) != pair[1] for sign in ".,"))
+
+
+def has_usual_codes(column: Column) -> bool:
+    """Return whether all missing codes are usual ones, and each limit counts as a number from 0 to itself."""
+
+    def is_usual_limit(text: str, number: float) -> bool:
+        return 0 <= number <= parse_limit(text, ".")[1] or (not number and bool(UNDETECTED.fullmatch(text)))
+
+    is_usual = (is_usual_limit(text, number) for text, number in list_declared_limits(column))
+    return all(is_usual) and all(map(is_usual_missing_code, column.missing))
 
 
 def _find_wrong(cells: Sequence[str], numbers: Numbers) -> list[int]:

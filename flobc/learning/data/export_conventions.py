@@ -64,6 +64,15 @@ def split_words(name: str) -> str:
     return " ".join(re.findall(r"[a-z0-9]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
 
 
+def is_usual_missing_code(text: str) -> bool:
+    """Return whether exports commonly write a missing value in this way.
+
+    >>> [is_usual_missing_code(text) for text in ("999", "Refused", "1900-01-01", "63", "no")]
+    [True, True, True, False, False]
+    """
+    return bool(_MISSING_CODE.fullmatch(text)) or text.lower() in NO_NUMBER or text in PLACEHOLDER_DAYS
+
+
 def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
     """Return the usual missing codes that stand out: far from all other numbers, or far more frequent than near ones.
 

@@ -236,8 +236,9 @@ def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
     times = [column.name for column in columns if column.kind == "time"]
     if times and (len(times) > 1 or not label.event or any(column.kind == "text" for column in columns)):
         raise ValueError('survival needs one column of the kind time, none of the kind text, and the label\'s "event"')
-    if times and [each.name for each in (label.column, *columns)].count(times[0]) > 1:
-        raise ValueError(f"the time {times[0]!r} is listed twice")
+    name, count = Counter(each.name for each in (label.column, *columns)).most_common(1)[0]
+    if count > 1:  # a report would describe it in two ways, and one could give away what the other hides
+        raise ValueError(f"{name!r} is listed twice")
     if label.event and not times and len(label.classes) > 2:
         raise ValueError("an event needs a label with two classes, or a column of the kind time")
 
@@ -267,7 +268,8 @@ def _unpack_entry(name: str, key: str, value: Any) -> Any:
     if key == "limits":
         require(isinstance(value, dict) and all(map(_is_number, value.values())), 'like {"<10": 5}')
         # Otherwise a proposer could give one age a weight that shows in the mean.
-        require(bool(np.isnan(parse_numbers(list(value), ",")).all()), "texts such as <10, and no plain numbers")
+        numbers = parse_numbers(["".join(text.split()) for text in value], ",")
+        require(bool(np.isnan(numbers).all()), "texts such as <10, and no plain numbers")
         return tuple(sorted(value.items()))
     if key in ("classes", "values", "missing"):
         require(isinstance(value, list), "a list")

@@ -9,7 +9,7 @@ from typing import Literal
 
 import numpy as np
 
-from flobc.learning.data.column_encoding import Column, Numbers, read_categories, read_numbers
+from flobc.learning.data.column_encoding import Column, Numbers, mark_declared_missing, read_categories, read_numbers
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.loader import TableRows
@@ -54,7 +54,9 @@ class Cohort:
     criteria: tuple[str, ...] = ()
     flow_sketches: str = ""
 
-    def add_sketches(self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None) -> SiteFigures:
+    def add_sketches(
+        self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None, *, is_discrete: bool
+    ) -> SiteFigures:
         """Return the statistics with their sketches, if any. **Shapes**: ``classes`` of all examples, (N,)."""
         if self.buckets is None or self.first_rows is None:
             return figures
@@ -64,6 +66,7 @@ class Cohort:
             cells.append((figures.outcome, find_classes(classes, np.concatenate(self.persons))))
         return SketchedFigures(
             **dict(figures),
+            is_discrete=is_discrete,
             criteria=self.criteria,
             flow_sketches=self.flow_sketches,
             cell_sketches={each.name: sketch_sets(self.buckets, places, len(each.cells)) for each, places in cells},
@@ -111,10 +114,13 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     steps = np.full(len(buckets), ineligible)
     steps[persons[rows.eligible]] = without_outcome
     steps[persons[used]] = included
+    outcome = filter(None, (encoding.label.column, encoding.time))
+    criteria = {column.name for column in outcome if mark_declared_missing(column, rows.whole).any()}
+    criteria |= {parse_criterion(each)[0] for each in rows.where}
     return replace(
         cohort,
         buckets=buckets[persons[firsts]],
-        criteria=tuple(sorted({shorten_name(parse_criterion(each)[0]) for each in rows.where})),
+        criteria=tuple(sorted(map(shorten_name, criteria))),
         flow_sketches=sketch_sets(buckets, steps, 3),
     )
 
@@ -133,7 +139,7 @@ def find_example_cohort(parts: Sequence[Examples], chosen: Sequence[Indices]) ->
 
 def describe_columns(table: Table, encoding: TableEncoding, min_patients: int) -> tuple[list[Characteristic], int]:
     """Describe the model's inputs in a table with one row per patient. Also return how many did not fit."""
-    inputs = list({column.name: column for column in encoding.columns if column.width}.values())
+    inputs = [column for column in encoding.columns if column.width]
     described = [describe_column(column, table, min_patients) for column in inputs[:MOST_COLUMNS]]
     fitting = int((np.cumsum([len(column.cells) for column in described]) <= MOST_CELLS).sum())
     return described[:fitting], len(inputs) - fitting

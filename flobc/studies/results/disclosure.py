@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from flobc.errors import DataError
 from flobc.learning.data.disclosure import count_needed_for_mean
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
+from flobc.studies.results.discrete_inputs import is_table_solvable
 from flobc.studies.results.figures import (
     EXCLUSIONS,
     Cell,
@@ -29,10 +30,6 @@ from flobc.studies.results.rounding import round_estimate, round_performance
 
 SURVIVAL_CLASSES = ("censored", "event")
 UNNAMED_OUTCOME = "outcome"
-_FEW_INPUTS = 8
-"""With more categories, a table has over a thousand unknown counts, and a report some dozen rounded equations."""
-_THRESHOLDS_FOR_CATEGORIES = 20
-"""Times ``min_patients``. In a smaller table of categories, one patient moves the last digit of most metrics."""
 
 
 def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigures:
@@ -72,11 +69,6 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
     return described.model_copy(
         update={"withheld": found, "expected_events": expected and round_estimate(expected, min_patients)}
     )
-
-
-def has_only_categories(figures: SiteFigures) -> bool:
-    """Return whether table 1 shows that a reader can list every input that the model can get."""
-    return {column.kind for column in figures.columns} == {"category"}
 
 
 def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]:
@@ -174,17 +166,17 @@ def _keep_values(column: Characteristic, values: Sequence[str]) -> Characteristi
 
 
 def _protect(column: Characteristic, min_patients: int, *, is_withheld: bool = False) -> Characteristic:
-    has_mean = (column.cells[0].count or 0) >= count_needed_for_mean(min_patients)
+    has_mean = not is_withheld and (column.cells[0].count or 0) >= count_needed_for_mean(min_patients)
     cells = _hide_all(column.cells) if is_withheld else suppress_cells(column.cells, min_patients)
     return Characteristic(name=column.name, kind=column.kind, cells=cells, moments=column.moments if has_mean else None)
 
 
 def _is_solvable(described: SiteFigures, patients: int) -> bool:
     """RESULTS-15. The answer follows from what leaves anyway, so it says nothing about a hidden cell."""
-    if described.min_patients == 1 or not has_only_categories(described) or len(described.columns) > _FEW_INPUTS:
+    if {column.kind for column in described.columns} != {"category"}:
         return False
     hides_cell = any(cell.count is None for column in described.columns for cell in column.cells)
-    return hides_cell or patients < _THRESHOLDS_FOR_CATEGORIES * described.min_patients
+    return is_table_solvable(len(described.columns), patients, described.min_patients, hides_cell=hides_cell)
 
 
 def _release_performance(figures: SiteFigures, described: SiteFigures) -> Performance | Withheld:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
@@ -31,6 +32,7 @@ from flobc.studies.results.cohort import (
     find_table_cohort,
 )
 from flobc.studies.results.disclosure import SURVIVAL_CLASSES, UNNAMED_OUTCOME
+from flobc.studies.results.discrete_inputs import DiscreteInputs
 from flobc.studies.results.figures import (
     Characteristic,
     Estimate,
@@ -150,7 +152,13 @@ class SiteData:
         encoding = read_encoding(self._encoding, "The task")
         columns, omitted = describe_columns(table, encoding, min_patients)
         figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": omitted})
-        return self._cohort.add_sketches(figures, encoding, labels)
+        return self._cohort.add_sketches(figures, encoding, labels, is_discrete=not self._discrete.has_others)
+
+    @cached_property
+    def _discrete(self) -> DiscreteInputs:
+        """Only for a table."""
+        encoding = read_encoding(self._encoding, "The task")
+        return DiscreteInputs(encoding, self.parts, np.concatenate(self._cohort.persons))
 
     def measure(
         self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
@@ -232,6 +240,8 @@ class SiteData:
         found: Performance | Withheld = "undefined"
         fields: dict[str, Any] = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
         if (outcomes := self._predict(task, vector, parts)) is not None:
+            if self._cohort.first_rows is not None and self._discrete.are_solvable(outcomes.predicted, min_patients):
+                return "few_alike"
             own = None if alone is None else self._predict(task, alone, parts)
             found = measure_outcomes(outcomes, persons, min_patients, own)
             # A task's own metric cannot be winsorised.

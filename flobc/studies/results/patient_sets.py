@@ -66,9 +66,10 @@ class SketchedFigures(SiteFigures):
 
     ``flow_sketches`` are those of the included patients, the ineligible ones, and those without an outcome.
     ``cell_sketches`` are those of the cells of the outcome and of each column, by its name. ``criteria`` are
-    the columns that decide who is eligible.
+    the columns that decide who is included. ``is_discrete``: a reader can list the values of all inputs.
     """
 
+    is_discrete: bool
     criteria: tuple[Name, ...]
     flow_sketches: _Encoded
     cell_sketches: Annotated[dict[Name, _Encoded], Field(max_length=MOST_COLUMNS + 1)]

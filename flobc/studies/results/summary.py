@@ -282,7 +282,7 @@ class PerformanceSummary:
             ],
             "The result lacks {}.": gaps,
             "At {}, the model's inputs have so few combinations that its metrics would reveal patients; merge rare "
-            "values, or add a numeric input.": [
+            "values, or measure more patients.": [
                 site.name for site in sites if site.figures and site.figures.withheld == "few_alike"
             ],
             "The rows of {} may have trained the model, so their metrics may be too good, and are not pooled.": [

@@ -37,7 +37,7 @@ class CohortSummary:
         rows: Equal texts mean the same rows of the same table. It is empty for other data.
         counts: For each column of table 1, the exact counts of the cells that have patients.
         population: Equal texts mean tables with the same patients, included or not. Without sketches, it is empty.
-        criteria: The columns that decide who is eligible.
+        criteria: The columns that decide who is included, by a criterion or by a missing code of the outcome.
         sketches: For each part of the report, the sketches of the counts that it shows.
         withheld: The parts that it must not show.
     """
@@ -90,6 +90,8 @@ def describe_difference(
     for name, old in earlier.items():
         if not _has_same_population(new, old) and (doubt := _compare_counts(new, old, outcome, min_patients)):
             return f"Compared with {name}, the study {doubt}, so both reports together can reveal single patients."
+        if _is_counted_and_averaged(new, old, outcome):
+            return f"The study and {name} give both counts and a mean of {outcome!r}, which can reveal a rare value."
     essential = {_INCLUDED, outcome}
     if not earlier or not _discloses(new, essential, earlier.values(), min_patients):
         return None
@@ -123,9 +125,9 @@ def list_disclosing_parts(
 
 
 def _combines_hidden_cells(
-    new: CohortSummary, earlier: Iterable[CohortSummary], column: str, min_patients: int
+    new: CohortSummary, earlier: Collection[CohortSummary], column: str, min_patients: int
 ) -> bool:
-    """A column with a few cell leaves in one form only.
+    """A column with a few cell leaves in one form only, and no column both as counts and as a mean.
 
     "Fewer than 5" women and "fewer than 5" men of 8 are 4 each, and a 0 among the men makes the few all women.
     """
@@ -137,7 +139,15 @@ def _combines_hidden_cells(
     }
     if not cells or not before or frozenset(cells.items()) in before:
         return False
+    if any(_has_same_population(new, old) and _is_counted_and_averaged(new, old, column) for old in earlier):
+        return True
     return any(count < min_patients for table in (cells.items(), *before) for _, count in table)
+
+
+def _is_counted_and_averaged(new: CohortSummary, old: CohortSummary, column: str) -> bool:
+    """The mean of a code is an equation for the counts that are hidden, or merged into "other"."""
+    roles = {cell.split()[0] for each in (new, old) for cell in each.counts.get(column, {})}
+    return {"known", "value"} <= roles
 
 
 def _list_shared(new: CohortSummary, earlier: Iterable[CohortSummary]) -> set[str]:

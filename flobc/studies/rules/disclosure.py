@@ -16,8 +16,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from flobc.studies.results.disclosure import has_only_categories, release
+from flobc.studies.results.disclosure import release
 from flobc.studies.results.figures import SiteFigures
+from flobc.studies.results.patient_sets import SketchedFigures
 from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, SiteMeasurement, build_failure
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort, describe_difference, list_disclosing_parts
 from flobc.studies.rules.policy import DatasetPolicy
@@ -73,10 +74,11 @@ def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
-    if trains and fewest > 1 and may_validate(dataset, check) and check.figures and has_only_categories(check.figures):
+    is_discrete = isinstance(check.figures, SketchedFigures) and check.figures.is_discrete
+    if trains and fewest > 1 and may_validate(dataset, check) and is_discrete:
         sentence = (
-            "All inputs are categories, so other members can work out the inputs and outcomes of the site's validation "
-            "patients from the losses that its validator publishes in each round."
+            "All inputs have few values, so other members can work out the inputs and outcomes of the site's "
+            "validation patients from the losses that its validator publishes in each round."
         )
         yield Finding(topic="columns", level="warning", sentence=sentence)
 

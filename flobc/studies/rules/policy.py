@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 from os.path import normpath
 from pathlib import PurePath
 from typing import Annotated, Literal, Self
@@ -12,12 +13,16 @@ from pydantic import Field, model_validator
 from flobc.config.file_validation import FileModel, parsed, read_model
 from flobc.config.value_types import choice, device, number, switch, text, whole
 from flobc.config.yaml_loader import parse_document
+from flobc.errors import DataError
+from flobc.learning.data.column_encoding import has_usual_codes
 from flobc.learning.data.disclosure import FEWEST_PERSONS
+from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.protocol.params import PICO, PrivacyParams
 from flobc.protocol.update_protection import get_protection
 from flobc.studies.rules.allowed_hosts import ALLOWED_HOST
+from flobc.studies.rules.board import MAX_OPEN_PROPOSALS
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.study_proof.proposals import ProposedStudy
 
@@ -48,13 +53,15 @@ class Rule(FileModel):
     def matches(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> bool:
         """Return whether all conditions on the proposal hold at this site.
 
-        ``is_reviewed``: a steward has approved this code for this data set.
+        ``is_reviewed``: a steward has approved this code, task and schema for this data set.
         """
         return (
             ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
             and (is_reviewed if self.code == "approved-before" else not study.has_foreign_code)
             # Two sets of criteria can differ by one patient.
             and not (study.options and study.options.where)
+            # Any value can be declared missing, such as the outcome "survived" or one patient's number.
+            and (is_reviewed or not has_unusual_codes(study.proposal.schema))
             # Sites that train alone can choose the model, and chosen weights can probe the data.
             and (not study.proposal.rounds or study.proposal.min_sites >= self.min_sites)
             and (self._matches_training(study, delta) if site in study.proposal.trainers else self.max_epsilon is None)
@@ -81,6 +88,19 @@ class Rule(FileModel):
             and proposal.rounds <= self.max_rounds
             and (self.max_epsilon is None or (epsilon is not None and epsilon <= self.max_epsilon))
         )
+
+
+@functools.lru_cache(MAX_OPEN_PROPOSALS)  # a site applies its rules five times a second
+def has_unusual_codes(schema: bytes) -> bool:
+    """Return whether a proposal's schema has missing codes or limits that can select patients (STUDY-9).
+
+    This reads no data, so that a site reveals nothing by waiting for its steward.
+    """
+    try:
+        encoding = read_encoding(json.loads(schema), "The schema")
+    except (DataError, ValueError, RecursionError):  # there is none, or the site's check refuses it
+        return False
+    return not all(map(has_usual_codes, (encoding.label.column, *encoding.columns)))
 
 
 class DatasetPolicy(FileModel):

@@ -35,7 +35,7 @@ from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import compute_trainer_budget
 from flobc.studies.rules.masked_sums import list_variations
-from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN
+from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN, has_unusual_codes
 from flobc.studies.rules.recomputing import count_update_bytes
 from flobc.studies.site.dataset_sizes import compare_with_claims, show_shares
 from flobc.studies.site.overview import DatasetView, Overview, StudyView
@@ -358,6 +358,8 @@ def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
             yield "reads", ", ".join(encoding.inputs)
             if codes := encoding.describe_codes():
                 yield "codes", codes
+            if has_unusual_codes(proposal.schema):
+                yield "unusual codes", "check that none is a real value, because it could then single out patients"
         except (ValueError, RecursionError, UsageError):
             yield "reads", "unknown, because the schema is damaged; the study cannot run"
     elif genesis.task.startswith(f"{PREFIX}:"):

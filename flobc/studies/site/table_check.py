@@ -70,6 +70,9 @@ class TableCheck:
             is_common = persons.count(mark_declared_missing(column, table).tolist())[True] >= min_patients
             sentence = describe_suspected_code(table, column)
             yield Finding(topic="codes", level="warning" if is_common else "note", sentence=sentence[:MAX_SENTENCE])
+        for column in (each for each in (label.column, *schema.columns) if _identifies_persons(each, persons)):
+            sentence = f"Most patients have their own {column.name!r}, so its counts would show who is in the study."
+            yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
         target = () if label.classes else (label.column,)
         for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
             alone = TableEncoding(Label(label.name, classes=("",)), (column,))  # no class is compared
@@ -81,6 +84,15 @@ class TableCheck:
                 )
         for sentence in describe_left_out(self._path):
             yield Finding(topic="data", level="warning", sentence=sentence[:MAX_SENTENCE])
+
+
+def _identifies_persons(column: Column, persons: Persons) -> bool:
+    """Table 1 tells 0 from "fewer than 5", so a proposer could list the record numbers that it asks about."""
+    if column.kind != "category" or not column.width or persons.min_patients == 1:
+        return False
+    counts = persons.count(read_categories(column, persons.table))
+    del counts[""]
+    return 2 * list(counts.values()).count(1) > max(counts.total(), persons.min_patients)
 
 
 def _omit_rare(column: Column, persons: Persons) -> Table:

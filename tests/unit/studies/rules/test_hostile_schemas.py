@@ -1,0 +1,126 @@
+"""A proposer edits the schema to learn what a report hides (STUDY-9, STUDY-17, RESULTS-15, RESULTS-17)."""
+
+import json
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from flobc import DataSource, get_task
+from flobc.errors import DataError
+from flobc.learning.data.task_uri import TaskUri
+from flobc.studies.results.disclosure import release
+from flobc.studies.results.measuring import describe_site, measure_site
+from flobc.studies.rules.checks import Check
+from flobc.studies.rules.differencing import describe_cohort
+from flobc.studies.rules.disclosure import judge_check
+from flobc.studies.rules.policy import DatasetPolicy, Rule
+from flobc.studies.site.table_check import TableCheck
+from tests.support.studies import Sites, build_description
+
+DIED = {"name": "died", "classes": [0, 1], "event": 1}
+WARD = {"name": "ward", "kind": "category", "values": [0, 1, 2, 3]}
+STAGE = {"name": "stage", "kind": "category", "values": [1, 2, 3, 4, 5]}
+STAGE_AS_NUMBER = {"name": "stage", "kind": "number", "mean": 2.5}
+STAGE_AS_LABEL = {"name": "stage", "mean": 2.5}
+RECORD = {"name": "record", "kind": "number", "mean": 1400, "scale": 240}
+
+
+def build_schema(label, *columns):
+    return json.dumps({"format": "flobc-table-1", "label": label, "columns": columns}).encode()
+
+
+class Hospital:
+    """Two of its 120 patients have stage 5, so table 1 also hides the 26 with stage 4."""
+
+    def __init__(self, folder):
+        stages = np.repeat([1, 2, 3, 4, 5], [22, 40, 30, 26, 2])
+        rows = (f"{stage},{1000 + 7 * row},{row // 2 % 4},{row % 2}" for row, stage in enumerate(stages))
+        (folder / "a.csv").write_text("\n".join(["stage,record,ward,died", *rows]))
+        self.folder = folder
+        self.earlier = {}
+
+    def receive(self, label, *columns):
+        (self.folder / "s.json").write_bytes(build_schema(label, *columns))
+        return TaskUri("a.csv", label["name"], schema="s.json", model="linear")
+
+    def answer(self, *schema, trains=False):
+        options = self.receive(*schema)
+        findings = tuple(TableCheck(self.folder / "a.csv", self.folder / "s.json", options).list_findings(5))
+        figures = describe_site(options, self.folder, 5)
+        found = Check(findings=findings, patients=figures.flow.patients, trained=72, validated=24, figures=figures)
+        check = judge_check(found, DatasetPolicy(path="a.csv"), self.earlier, trains=trains)
+        self.earlier[f"study-{len(self.earlier)}"] = describe_cohort(check)
+        return check
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Hospital(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("label", "codes", "is_usual"),
+    [
+        (DIED | {"missing": [9]}, {"missing": [999, "refused"], "limits": {"<10": 7.1, "neg": 0}}, True),
+        (DIED | {"classes": [2, 1], "missing": [0]}, {}, False),
+        (DIED, {"missing": [1007]}, False),
+        (DIED, {"limits": {"IV": 1}}, False),
+        (DIED, {"limits": {">89": 9000}}, False),
+    ],
+)
+def test_unusual_codes_need_a_steward_once(label, codes, is_usual):
+    study = Sites().propose(build_description()).proposed
+    study = replace(study, proposal=replace(study.proposal, schema=build_schema(label, RECORD | codes)))
+    assert Rule().matches(study, "south", 1e-5, is_reviewed=False) == is_usual
+    assert Rule().matches(study, "south", 1e-5, is_reviewed=True)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ((DIED, STAGE), (DIED, WARD, {"name": "stage", "kind": "time", "missing": [1, 2, 3, 5]})),
+        ((DIED, STAGE), (STAGE_AS_LABEL, WARD)),
+        ((DIED, STAGE_AS_NUMBER), ({"name": "stage", "classes": STAGE["values"]}, WARD)),
+    ],
+)
+def test_an_outcome_does_not_open_a_hidden_cell(site, first, second):
+    assert not site.answer(*first).doubts
+    assert "study-0" in site.answer(*second).doubts[0].sentence
+
+
+@pytest.mark.parametrize("values", [[1, 2, 3, 4, 5], [1, 2, 3]])
+def test_a_counted_column_gets_no_mean_later(site, values):
+    site.answer(DIED, STAGE | {"values": values})
+    figures = site.answer(DIED, STAGE_AS_NUMBER).figures
+    assert figures.columns[0].moments
+    assert not release(figures, 5, build_schema(DIED, STAGE_AS_NUMBER)).columns[0].moments
+
+
+@pytest.mark.parametrize(
+    ("schema", "problem"),
+    [((STAGE_AS_LABEL, STAGE), "listed twice"), ((DIED, RECORD | {"limits": {"10 07": 0}}), "no plain numbers")],
+)
+def test_a_schema_cannot_give_a_value_a_second_meaning(site, schema, problem):
+    with pytest.raises(DataError, match=problem):
+        site.answer(*schema)
+
+
+def test_a_list_of_record_numbers_needs_a_steward(site):
+    (doubt,) = site.answer(DIED, {"name": "record", "kind": "category", "values": list(range(1000, 1900))}).doubts
+    assert "who is in the study" in doubt.sentence
+
+
+def test_losses_reveal_a_code_that_is_declared_a_number(site):
+    assert "from the losses" in site.answer(DIED, STAGE_AS_NUMBER, WARD, trains=True).doubts[0].sentence
+
+
+@pytest.mark.parametrize(
+    ("columns", "withheld"),
+    [([STAGE_AS_NUMBER], "few_alike"), ([STAGE, RECORD | {"scale": 24_000}], "few_alike"), ([STAGE, RECORD], "")],
+)
+def test_only_a_quantity_that_moves_the_predictions_protects_a_rare_value(site, columns, withheld):
+    task = get_task(str(site.receive(DIED, WARD, *columns)))
+    splits = task.load(DataSource(site.folder))
+    vector = np.sin(np.arange(task.model_info().size, dtype=np.float32) ** 2)
+    assert measure_site(task, splits, vector, rows="all", min_patients=5).withheld == withheld
