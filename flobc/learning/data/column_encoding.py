@@ -394,10 +394,10 @@ def list_declared_limits(column: Column) -> tuple[tuple[str, float], ...]:
 
 
 def has_usual_codes(column: Column) -> bool:
-    """Return whether all missing codes are usual ones, and each limit counts as a number from 0 to itself."""
+    """Return whether all missing codes are usual, and each declared limit is a lower one that counts as 0 to itself."""
 
     def is_usual_limit(text: str, number: float) -> bool:
-        return 0 <= number <= parse_limit(text, ".")[1] or (not number and bool(UNDETECTED.fullmatch(text)))
+        return bool(UNDETECTED.fullmatch(text)) and (not number or 0 < number <= parse_limit(text, ".")[1])
 
     is_usual = (is_usual_limit(text, number) for text, number in list_declared_limits(column))
     return all(is_usual) and all(map(is_usual_missing_code, column.missing))

@@ -142,7 +142,7 @@ def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
 def _list_rare_codes(column: Column, table: Table, person_column: str, min_patients: int) -> list[str]:
     """Return the words among a column's missing codes and limits that some persons have, but too few.
 
-    A guess takes them from the cells, so they may be remarks about one person. It takes no number but the usual codes.
+    A guess takes them from the cells, so they may be remarks about one person. It takes only usual or frequent numbers.
     """
     words = [text for text in (*column.missing, *dict(column.limits)) if any(map(str.isalpha, text))]
     if not words or column.name not in table.columns:

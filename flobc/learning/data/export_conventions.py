@@ -45,6 +45,10 @@ _BY_CHANCE = 3
 """This many patients may share the highest age."""
 _SPIKE = 5
 """A code is this many times as frequent as each of its neighbours, which chance hardly ever causes."""
+_REMOTE = 5
+"""Times the range of all lower values. A skewed laboratory value can lie as far out, but then it does not repeat."""
+_REPEATS = 5
+"""A schema publishes its codes, so a rarer number could be one patient's."""
 
 _EVENT = re.compile(
     r"1|y|yes|t|true|checked|pos|positive|present|case|event|died|dead|death|deceased|expired|fatal|malignant|abnormal"
@@ -74,7 +78,7 @@ def is_usual_missing_code(text: str) -> bool:
 
 
 def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
-    """Return the usual missing codes that stand out: far from all other numbers, or far more frequent than near ones.
+    """Return the missing codes that stand out: far from all other numbers, or far more frequent than near ones.
 
     **Shapes**: (N,), with NaN for missing cells.
 
@@ -82,13 +86,14 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
     [-9.0, 999.0]
     """
     values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
-    is_usual = np.array([_MISSING_CODE.fullmatch(f"{value:.15g}") is not None for value in values.tolist()], bool)
-    others = values[~is_usual]
+    is_candidate = np.array([_MISSING_CODE.fullmatch(f"{value:.15g}") is not None for value in values.tolist()], bool)
+    is_candidate |= values >= _find_remote_codes(values[~is_candidate], counts[~is_candidate])
+    others = values[~is_candidate]
     if len(others) < 2:
         return []
     found = []
-    for code, count in zip(values[is_usual].tolist(), counts[is_usual].tolist(), strict=True):
-        nearest = counts[~is_usual][np.argsort(np.abs(others - code))[:_NEIGHBOURS]]
+    for code, count in zip(values[is_candidate].tolist(), counts[is_candidate].tolist(), strict=True):
+        nearest = counts[~is_candidate][np.argsort(np.abs(others - code))[:_NEIGHBOURS]]
         # A saturation of 98 % and an Apgar score of 9 are frequent, but so are the values beside them.
         beside = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
         is_spike = len(nearest) == _NEIGHBOURS and count > _SPIKE * max(nearest.max(), beside)
@@ -97,6 +102,16 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
         if is_spike or (gap > _STEP and (gap >= np.ptp(others) or code < 0 <= others[0] or is_frequent)):
             found.append(code)
     return found
+
+
+def _find_remote_codes(values: npt.NDArray[np.float64], counts: npt.NDArray[np.intp]) -> float:
+    """Return the lowest of a form's own codes, such as 991 and 993 among the sorted ages, or else infinity."""
+    for place in range(len(values) - 1, _NEIGHBOURS - 1, -1):
+        if values[place] % 1 or counts[place] < _REPEATS or 2 * counts[place:].sum() > counts.sum():
+            break
+        if values[place] - values[place - 1] > _REMOTE * (values[place - 1] - values[0]):
+            return float(values[place])
+    return np.inf
 
 
 def _measure_gap(code: float, values: npt.NDArray[np.float64], others: npt.NDArray[np.float64]) -> float:

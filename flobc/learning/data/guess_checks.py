@@ -21,8 +21,12 @@ from flobc.learning.data.table_encoding import TableEncoding, describe_numbers_a
 
 _MANY = 0.2
 """The share of a column's cells that a guess may discard. Files that differ by as much also get a warning."""
-_QUANTITY = re.compile(r"[<>=≤≥~ ]*[+-]?\d[\d.,]*(\s*[^\d\s]*\d?)|\d{4}-\d\d-\d\d|\d\d?[./]\d\d?[./]\d{2,4}")
-"""A number with its unit or a laboratory's flag, or a date."""
+_QUANTITY = re.compile(
+    r"[<>=≤≥~ ]*[+-]?\d(?:[\d.,]|[\s']\d{3})*(\s*[^\d\s]*\d?)"
+    r"|\d{4}-\d\d-\d\d|\d\d?[./]\d\d?[./]\d{2,4}|\d\d?-[A-Za-z]{3}-\d{2,4}|\d{2,3}/\d{2,3}"
+)
+"""A number with its unit or a laboratory's flag, a date, or a blood pressure."""
+_PLAIN = re.compile(r"[<>=≤≥~ ]*[+-]?\d[\d.]*")
 _FEWEST_QUANTITIES = 20
 """Fewer different ones may be doses or stages, such as ``5 mg`` and ``2b``."""
 _MOST_UNITS = 5
@@ -79,7 +83,8 @@ def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
     counts = Counter(filter(None, read_categories(column, table)))
     units = {cell: match[1] for cell in counts if (match := _QUANTITY.fullmatch(cell))}
     has_quantities = len(units) >= max(_FEWEST_QUANTITIES, len(counts) / 2) and len(set(units.values())) <= _MOST_UNITS
-    odd = next((cell for cell in counts if cell not in units or units[cell] or "," in cell), None)
+    unread = [cell for cell in counts if not _PLAIN.fullmatch(cell)]
+    odd = min(unread, key=units.__contains__, default=None)
     ignored = sum(count for value, count in counts.items() if value not in column.values)
     if has_quantities and odd is not None:
         yield (

@@ -300,3 +300,20 @@ def test_survival_needs_no_code_from_the_run_to_the_prediction(capsys):
     flobc("model predict model new.csv --json")
     young, unknown, old = map(float, json.loads(capsys.readouterr().out)["predictions"])
     assert 0 < young < unknown < old
+
+
+@pytest.mark.parametrize(
+    ("cells", "question"),
+    [
+        ([*range(30, 90), *[991, 993] * 5], "'991' or '993' mean a missing value"),
+        ([f"{number} {number + 100}" for number in range(1, 70)], "looks like numbers"),
+        ([f"{number + 50}/{number}" for number in range(50, 120)], "looks like numbers"),
+        ([f"3-Jan-{year}" for year in range(30, 99)], "looks like numbers or dates"),
+    ],
+)
+def test_a_forms_own_codes_and_notations_are_not_misread_in_silence(tmp_path, cells, question):
+    """RESULTS-18."""
+    rows = (f"{cell},{row % 3},{row % 2}" for row, cell in enumerate(cells))
+    (tmp_path / "a.csv").write_text("\n".join(["x,ward,y", *rows]))
+    with pytest.raises(DataError, match=question):
+        load_own(tmp_path / "a.csv", DataOptions("y"))

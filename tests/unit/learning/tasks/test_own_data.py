@@ -152,7 +152,7 @@ def test_the_encoding_sees_only_training_data(tmp_path):
     changed = 0
     for row in rows:
         if round((row[0] - scale["mean"]) / scale["scale"], 3) not in seen:
-            row[0], row[1], changed = 1e6, "new", changed + 1
+            row[0], row[1], changed = 1e6 + 0.5, "new", changed + 1
     assert changed == 40
     after = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), DataOptions("y"))
     assert after.encoding == before.encoding

@@ -66,7 +66,7 @@ def site(tmp_path):
         (DIED | {"classes": [2, 1], "missing": [0]}, {}, False),
         (DIED, {"missing": [1007]}, False),
         (DIED, {"limits": {"IV": 1}}, False),
-        (DIED, {"limits": {">89": 9000}}, False),
+        (DIED, {"limits": {">89": 0}}, False),
     ],
 )
 def test_unusual_codes_need_a_steward_once(label, codes, is_usual):
