@@ -45,10 +45,14 @@ class Scale:
         return (float(value), float(error)) if math.isfinite(value) and 1 / LARGEST < error < LARGEST else None
 
     @np.errstate(all="ignore")
-    def surround(self, value: float, error: float, degrees: int, tests: int = 1) -> tuple[float, float]:
-        """Return the ends of Student's interval, in the original unit, for a value and an error on this scale."""
+    def surround(self, value: float, error: float, degrees: int, tests: int = 1) -> tuple[float, float] | None:
+        """Return the ends of Student's interval, in the original unit, for a value and an error on this scale.
+
+        There are none if one overflows.
+        """
         half = special.stdtrit(degrees, 1 - _ALPHA / tests / 2) * error
-        return float(self.invert(value - half)), float(self.invert(value + half))
+        ends = float(self.invert(value - half)), float(self.invert(value + half))
+        return ends if all(map(math.isfinite, ends)) else None
 
 
 LINEAR = Scale("linear", float, float, lambda _: 1.0)

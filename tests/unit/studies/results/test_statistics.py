@@ -13,7 +13,7 @@ from flobc.learning.frameworks.pytorch.reported_metrics import compute_concordan
 from flobc.studies.results import estimators
 from flobc.studies.results.figures import Estimate
 from flobc.studies.results.performance import measure_outcomes, resample, summarise_resamples
-from flobc.studies.results.pooling import LOGIT, compute_interval, fit_random_effects, pool
+from flobc.studies.results.pooling import LOG, LOGIT, compute_interval, fit_random_effects, pool
 from tests.support.simulated_patients import KINDS, draw_outcomes
 
 R = json.loads(Path(__file__).with_name("reference.json").read_text())
@@ -116,3 +116,8 @@ def test_intervals_of_the_auc_cover_the_truth_at_unequal_sites_and_pooled():
         [[compute_interval(each, LOGIT).ends for each in (*sites, pool(sites, sizes))] for sites in studies]
     )
     assert ((ends[..., 0] < truths) & (truths < ends[..., 1])).mean(0) == approx([0.95] * 4, abs=0.02)
+
+
+def test_an_interval_that_overflows_has_no_ends():
+    """RESULTS-2."""
+    assert compute_interval(Estimate(value=1.0, error=1e6, degrees=9), LOG).ends is None
