@@ -15,6 +15,7 @@ from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis
 from flobc.chain.seeded_keys import derive_identity
 from flobc.config.attack_notation import name_attackers
 from flobc.errors import DataError
+from flobc.text.formatting import show_text
 
 _MAX_BYTES = 1 << 24
 _MAX_NAME = 60
@@ -66,7 +67,7 @@ def load_sites_file(path: Path) -> tuple[SiteNodes, ...]:
 
     def read(stored: Any) -> tuple[SiteNodes, ...]:
         return tuple(
-            SiteNodes(str(name), bytes.fromhex(trainer), bytes.fromhex(validator) or None)
+            SiteNodes(show_text(str(name)), bytes.fromhex(trainer), bytes.fromhex(validator) or None)
             for name, trainer, validator in stored["sites"]
         )
 
@@ -84,7 +85,7 @@ def load_names(path: Path) -> dict[bytes, str]:
     data = read_regular(path, _MAX_BYTES)
     try:
         content = json.loads(data or b"{}")
-        return {bytes.fromhex(key): str(name)[:_MAX_NAME] for key, name in content.items()}
+        return {bytes.fromhex(key): show_text(str(name))[:_MAX_NAME] for key, name in content.items()}
     except (ValueError, AttributeError) as error:
         raise DataError(
             f'The names in {path} cannot be read ({error}); write them as {{"PUBLIC KEY": "NAME"}}.'

@@ -177,7 +177,7 @@ class ChainLocation:
         if (folder := self.find_study_folder()) is not None:
             from flobc.studies.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
 
-            return read_export_annotations(folder, reader.genesis)
+            return read_export_annotations(folder, reader)
         from flobc.study_proof.stored_study import read_annotations  # noqa: PLC0415 - as above
 
         return read_annotations(reader, self.path)

@@ -60,6 +60,7 @@ def build_card(
         opening,
         "" if annotations.study is None else _describe_study(annotations.study),
         _describe_sites(reader, annotations.sites or sites, manifest["height"]),
+        "The chain does not certify the names of the sites." if sites and annotations.study is None else "",
         begun[start:],
         _describe_outputs(manifest.get("encoding", {})),
         _describe_results(results, manifest["task"])

@@ -374,6 +374,8 @@ def _describe_contributions(summary: ChainSummary) -> list[str]:
 
 def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], command: str) -> str:
     lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
+    if summary.annotations.study is None:
+        lines += ["The chain does not certify test results, or the names of sites and attacks.", ""]
     if summary.study_facts:
         lines += ["## Study", "", *(f"- {name}: {escape_markdown(value)}" for name, value in summary.study_facts), ""]
     if summary.notices:

@@ -14,7 +14,7 @@ _BYTE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 def build_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
     """Return the lines of a Markdown table."""
     lines = (titles, ["---"] * len(titles), *rows)
-    return [f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in cells)} |" for cells in lines]
+    return [f"| {' | '.join(show_text(cell).replace('|', chr(92) + '|') for cell in cells)} |" for cells in lines]
 
 
 def build_csv(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:

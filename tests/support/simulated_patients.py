@@ -74,7 +74,7 @@ def release_outcomes(outcomes, inputs=None):
     found = measure_outcomes(outcomes, persons, 5)
     codes = {} if inputs is None else {f"x{place}": each for place, each in enumerate(inputs.T)}
     columns = tuple(Column(name, "category", values=tuple("abcdef"[: each.max() + 1])) for name, each in codes.items())
-    label = Label("y", () if is_number else ("no", "yes"))
+    label = Label("y", () if is_number else ("no", "yes", "maybe")[: outcomes.predicted.shape[1]])
     figures = SiteFigures(
         rows="all",
         min_patients=5,

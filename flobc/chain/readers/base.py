@@ -129,7 +129,7 @@ class ChainReader(ABC):
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the loss and the metrics of each tested model by name, by the height of its block.
 
-        Values that are not finite are left out.
+        Values that are not finite are left out. Nobody signs these results, so a study's chain has none (CHAIN-46).
         """
         return {}
 

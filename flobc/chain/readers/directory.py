@@ -116,6 +116,8 @@ class DirectoryReader(ChainReader):
 
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height. If a killed run left an incomplete line, that line is skipped."""
+        if self.study_proof is not None:
+            return {}
         with self._damage_named():
             tests = load_tests(self._root).items()
             return {

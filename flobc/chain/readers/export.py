@@ -241,6 +241,8 @@ class ExportReader(ChainReader):
 
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""
+        if self.study_proof is not None:
+            return {}
         with self._damage_named(TESTS):
             content = self._read_json(TESTS) or {}
             if not isinstance(content, dict) or not all(map(_has_finite_values, content.values())):

@@ -15,6 +15,7 @@ import click
 from flobc.analysis.contribution_statement import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.annotations import Annotations
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
+from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import export_chain
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.readers.decryption_keys import load_decryption_keys
@@ -95,7 +96,7 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
         first = last = require_height(only, "--height", reader.height)
     first, last = require_range(first, last, reader.height)
     annotations = read_annotations(reader)
-    stored = map(reader.require_block, range(first, last + 1))
+    stored = (read_certified_block(reader, height) for height in range(first, last + 1))
     described = (describe_with_names(reader.genesis, block, annotations) for block in stored)
     if console.json:
         for block in described:

@@ -67,11 +67,13 @@ def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
     from flobc.studies.site.steward_pages import find_result  # noqa: PLC0415
     from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
-    results = verify_export(folder).results
+    report = verify_export(folder)
+    results = report.results
     with serving_locally(partial(find_result, render_results(results)), host, port) as address:
         console.say("The reports are signed by the federation that the page names; compare its id with a member's.")
         for chain in sorted(folder.rglob(CHAIN)):
-            console.say(f"See the training with: flobc explorer {chain}")
+            if report.files.unchecked.get(chain.relative_to(folder).as_posix()) != "":  # anyone can add a file
+                console.say(f"See the training with: flobc explorer {chain}")
         _announce_and_wait(f"the results of {results.title}", address, console)
 
 

@@ -13,6 +13,7 @@ from flobc.analysis.absences import Attendance, read_attendance
 from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice, describe_site_table, list_sentences
 from flobc.analysis.site_table import SiteTable
 from flobc.chain.annotations import Annotations
+from flobc.chain.block_checks import read_certified_block
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import find_last_height
@@ -138,7 +139,7 @@ def describe_chain(
     genesis = reader.genesis
     configuration = reader.find_configuration()
     params = configuration.params
-    head = reader.require_block(height).header if height else None
+    head = read_certified_block(reader, height).header if height else None
     metrics = {} if head is None else read_header_metrics(genesis, head)
     core = find_core_state(reader)
     return {

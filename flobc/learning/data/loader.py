@@ -162,7 +162,7 @@ class TableRows:
     """What became of each row of the ``whole`` table. ``groups`` names its site, if there are sites.
 
     ``eligible`` and the ``parts`` for training, validation and test are places in that table. ``where`` has the
-    criteria of eligibility.
+    criteria of eligibility, and ``split_by`` is the column that orders the parts, if any.
     """
 
     whole: Table
@@ -170,6 +170,7 @@ class TableRows:
     parts: tuple[Indices, ...]
     groups: Names | None
     where: tuple[str, ...]
+    split_by: str
 
 
 @dataclass(frozen=True)
@@ -467,7 +468,7 @@ def _load_table(
     if groups is not None and all_groups is not None and len(emptied := np.setdiff1d(all_groups, groups)):
         warnings.append(f"No row of {', '.join(emptied[:10])} is eligible and has a {name}, so no trainer gets any.")
     places = TableRows(
-        whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, data_options.where
+        whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, chosen.where, split_by
     )
     return LoadedData(splits, schema.to_json(), notes, tuple(warnings), training, places)
 

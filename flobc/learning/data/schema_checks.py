@@ -281,7 +281,9 @@ def _is_far(file: Spread, reference: Spread) -> bool:
     is_shifted = abs(file.mean - reference.mean) > _SHIFT * sqrt(file.scale * reference.scale)
     is_outside = not file.lowest <= reference.mean <= file.highest  # the codes 1 and 2 for 0 and 1
     is_scaled = not 1 / _FACTOR < file.scale / reference.scale < _FACTOR and file.different >= _FEWEST_ROWS
-    return is_shifted or is_outside or is_scaled
+    # With few values, a rare one makes the scale small, but never the range. Such an input hardly moves a model.
+    is_narrow = _FACTOR * (file.highest - file.lowest) < reference.scale
+    return is_shifted or is_outside or is_scaled or is_narrow
 
 
 def _show(values: Iterable[str]) -> str:

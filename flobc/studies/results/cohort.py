@@ -43,7 +43,7 @@ class Cohort:
     """The patient of each example for training, validation and test, and the numbers of excluded patients.
 
     For a table, ``first_rows`` has the first row of each patient. A whole table also has the ``buckets`` of these
-    patients, and the ``criteria`` and ``flow_sketches`` of ``SketchedFigures``.
+    patients, and the ``criteria``, ``split_by`` and ``flow_sketches`` of ``SketchedFigures``.
     """
 
     persons: tuple[Indices, ...]
@@ -52,6 +52,7 @@ class Cohort:
     first_rows: Table | None = None
     buckets: Indices | None = None
     criteria: tuple[str, ...] = ()
+    split_by: str = ""
     flow_sketches: str = ""
 
     def add_sketches(
@@ -68,6 +69,7 @@ class Cohort:
             **dict(figures),
             is_discrete=is_discrete,
             criteria=self.criteria,
+            split_by=self.split_by,
             flow_sketches=self.flow_sketches,
             cell_sketches={each.name: sketch_sets(self.buckets, places, len(each.cells)) for each, places in cells},
         )
@@ -110,10 +112,11 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     if site is not None:  # a run publishes nothing
         return cohort
     buckets = assign_buckets(rows.whole, persons)
-    included, ineligible, without_outcome = range(3)
+    ineligible, without_outcome, included = range(3)
     steps = np.full(len(buckets), ineligible)
     steps[persons[rows.eligible]] = without_outcome
-    steps[persons[used]] = included
+    for place, part in enumerate(parts if rows.split_by else [used]):
+        steps[persons[part]] = included + place
     outcome = filter(None, (encoding.label.column, encoding.time))
     criteria = {column.name for column in outcome if mark_declared_missing(column, rows.whole).any()}
     criteria |= {parse_criterion(each)[0] for each in rows.where}
@@ -121,7 +124,8 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
         cohort,
         buckets=buckets[persons[firsts]],
         criteria=tuple(sorted(map(shorten_name, criteria))),
-        flow_sketches=sketch_sets(buckets, steps, 3),
+        split_by=rows.split_by and shorten_name(rows.split_by),
+        flow_sketches=sketch_sets(buckets, steps, steps.max() + 1),
     )
 
 

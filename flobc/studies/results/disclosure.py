@@ -201,6 +201,10 @@ def _release_performance(figures: SiteFigures, described: SiteFigures) -> Perfor
         if measured.kind == "classes":  # the constant answer's accuracy is the share of its class
             metrics = {name: each.model_copy(update={"minus_constant": None}) for name, each in metrics.items()}
         measured = measured.model_copy(update={"events": None, "event_class": None, "metrics": metrics})
+    if measured.kind == "classes" and described.outcome and any(cell.count is None for cell in described.outcome.cells):
+        # Each patient of an unlikely class adds a known, large term to a score of the probabilities.
+        metrics = {name: each for name, each in measured.metrics.items() if name not in ("brier", "own")}
+        measured = measured.model_copy(update={"metrics": metrics})
     if any(min(group.patients, group.smallest_cell) < min_patients for group in measured.groups):
         measured = measured.model_copy(update={"groups": ()})  # the other groups would give this one away
     return measured

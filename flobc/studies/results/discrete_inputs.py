@@ -73,3 +73,13 @@ class DiscreteInputs:
         means = np.column_stack([np.bincount(cells, each) / sizes for each in scores.T])
         within = ((scores - means[cells]) ** 2).sum()
         return bool(within < _NEGLIGIBLE * (len(scores) - len(sizes)) * scores.var(0).sum())
+
+
+def has_rare_value(encoding: TableEncoding, examples: Examples, persons: Indices, min_patients: int) -> bool:
+    """Return whether an input of the model sets few patients apart from all others. **Shapes**: ``persons`` (N,)."""
+    edges = np.cumsum([column.width for column in encoding.columns if column.width])
+    for block in np.split(np.asarray(examples.features), edges[:-1], axis=1):
+        for numbers in (*block.T, block.sum(1)):  # the sum marks the values that a category does not list
+            if 0 < len(np.unique(persons[numbers != np.median(numbers)])) < min_patients:
+                return True
+    return False

@@ -32,7 +32,7 @@ from flobc.studies.results.cohort import (
     find_table_cohort,
 )
 from flobc.studies.results.disclosure import SURVIVAL_CLASSES, UNNAMED_OUTCOME
-from flobc.studies.results.discrete_inputs import DiscreteInputs
+from flobc.studies.results.discrete_inputs import DiscreteInputs, has_rare_value
 from flobc.studies.results.figures import (
     Characteristic,
     Estimate,
@@ -187,6 +187,18 @@ class SiteData:
             labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
         classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []
         return count_persons(persons), tuple(filter(None, classes))
+
+    def has_solvable_losses(self, rows: Indices, min_patients: int) -> bool:
+        """Return whether the losses on these validation rows reveal the outcomes of few patients (STUDY-17).
+
+        The squared error of a linear model is a quadratic function of its weights, which some dozen rounds determine.
+        The sum of the outcomes for each value of a category is among its coefficients. **Shapes**: (N,).
+        """
+        is_linear = self._encoding.get("model") == "linear" and self._cohort.first_rows is not None
+        if not is_linear or not len(rows) or list_classes(self._encoding) or has_time(self._encoding):
+            return False
+        encoding = read_encoding(self._encoding, "The task")
+        return has_rare_value(encoding, self.parts[1][rows], self._cohort.persons[1][rows], min_patients)
 
     def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
         """Only a task's predictions say what its labels mean."""

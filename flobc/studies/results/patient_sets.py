@@ -64,13 +64,15 @@ _Encoded = Annotated[str, AfterValidator(_validate)]
 class SketchedFigures(SiteFigures):
     """A table's exact statistics, with the sketches of their counts. Sketches never leave the site.
 
-    ``flow_sketches`` are those of the included patients, the ineligible ones, and those without an outcome.
+    ``flow_sketches`` are those of the ineligible patients, those without an outcome, and the included ones.
+    If the column ``split_by`` divides these, each part has its own sketch, because its size counts that column.
     ``cell_sketches`` are those of the cells of the outcome and of each column, by its name. ``criteria`` are
     the columns that decide who is included. ``is_discrete``: a reader can list the values of all inputs.
     """
 
     is_discrete: bool
     criteria: tuple[Name, ...]
+    split_by: Name
     flow_sketches: _Encoded
     cell_sketches: Annotated[dict[Name, _Encoded], Field(max_length=MOST_COLUMNS + 1)]
 

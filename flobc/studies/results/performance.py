@@ -86,7 +86,7 @@ def measure_outcomes(
     own = _discriminate(kind, limited) | (calibration.statistics if has_events else {})
     constant = _answer_constantly(kind, limited)
     other: Statistics = {}
-    if alone is not None and np.isfinite(alone.predicted).all():
+    if alone is not None and np.isfinite(alone.predicted).all() and not _reveals_class(alone, persons, min_patients):
         other = _discriminate(kind, _limit(alone, persons, min_patients))
 
     def subtract(name: MetricName, others: Statistics) -> Estimate | None:
@@ -124,6 +124,8 @@ def _judge_predictions(kind: OutcomeKind, outcomes: Outcomes, persons: Indices, 
     needed = count_needed_for_mean(min_patients)
     if count_persons(persons) < needed:
         return "few_patients"
+    if _reveals_class(outcomes, persons, min_patients):
+        return "few_events"
     alike = _number_predictions(outcomes.predicted)
     if alike.max() + 1 >= needed:
         return ""
@@ -135,6 +137,15 @@ def _judge_predictions(kind: OutcomeKind, outcomes: Outcomes, persons: Indices, 
         return "few_alike"
     labels = outcomes.observed[:, 1] if kind == "survival" else outcomes.observed
     return "few_events" if kind != "number" and has_few(labels * needed + alike) else ""
+
+
+def _reveals_class(outcomes: Outcomes, persons: Indices, min_patients: int) -> bool:
+    """The accuracy of nearly constant answers counts their class, which may be few, or be hidden to protect another."""
+    if _find_kind(outcomes) != "classes":
+        return False
+    answers = outcomes.predicted.argmax(1)
+    is_constant = count_persons(persons[answers != np.bincount(answers).argmax()]) < min_patients
+    return is_constant and any(0 < count < min_patients for count in count_classes(outcomes.observed, persons, 0))
 
 
 def _number_predictions(predicted: Array) -> Indices:

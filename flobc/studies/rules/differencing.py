@@ -40,6 +40,7 @@ class CohortSummary:
         criteria: The columns that decide who is included, by a criterion or by a missing code of the outcome.
         sketches: For each part of the report, the sketches of the counts that it shows.
         withheld: The parts that it must not show.
+        split_by: The column that decides who is in which of training, validation and test, if any.
     """
 
     patients: U64 = 0
@@ -49,6 +50,7 @@ class CohortSummary:
     criteria: tuple[str, ...] = ()
     sketches: dict[str, str] = field(default_factory=dict)
     withheld: tuple[str, ...] = ()
+    split_by: str = ""
 
 
 def describe_cohort(check: Check) -> CohortSummary:
@@ -63,9 +65,13 @@ def describe_cohort(check: Check) -> CohortSummary:
         for column in columns
     }
     flow = decode_sketches(figures.flow_sketches)
-    shown = {column.name: _select_shown(figures, column) for column in columns} | {_INCLUDED: flow[:1]}
+    excluded, parts = np.split(flow, [2])
+    shown = {column.name: _select_shown(figures, column) for column in columns}
+    # If a part is few, only the size of the first one leaves (RESULTS-4).
+    stated = parts if (parts.sum(1) >= figures.min_patients).all() else parts[:1]
+    shown[_INCLUDED] = np.unique([parts.sum(0), *stated], axis=0)
     if EXCLUSIONS not in figures.withheld_parts:
-        shown[EXCLUSIONS] = flow[1:][flow[1:].sum(1) >= figures.min_patients]
+        shown[EXCLUSIONS] = excluded[excluded.sum(1) >= figures.min_patients]
     return CohortSummary(
         patients=check.patients,
         rows=rows,
@@ -74,6 +80,7 @@ def describe_cohort(check: Check) -> CohortSummary:
         criteria=figures.criteria,
         sketches={name: encode_sketches(each) for name, each in shown.items()},
         withheld=figures.withheld_parts,
+        split_by=figures.split_by,
     )
 
 
@@ -92,6 +99,10 @@ def describe_difference(
             return f"Compared with {name}, the study {doubt}, so both reports together can reveal single patients."
         if _is_counted_and_averaged(new, old, outcome):
             return f"The study and {name} give both counts and a mean of {outcome!r}, which can reveal a rare value."
+        if _has_few(old, new.split_by, min_patients) or (
+            old.split_by == outcome and _has_few(new, outcome, min_patients)
+        ):
+            return f"Of the study and {name}, one hides a count of a column, and the other's --split-by can reveal it."
     essential = {_INCLUDED, outcome}
     if not earlier or not _discloses(new, essential, earlier.values(), min_patients):
         return None
@@ -100,8 +111,9 @@ def describe_difference(
         others = [old for other, old in needed.items() if other != name]
         if others and _discloses(new, essential, others, min_patients):
             del needed[name]
+    parts = f", their parts by {new.split_by!r}," if new.split_by else ""
     return (
-        f"The study's patients or outcomes differ by fewer than {min_patients} from those counted in "
+        f"The study's patients{parts} or outcomes differ by fewer than {min_patients} from those counted in "
         f"{', '.join(needed)}, so the reports together can reveal single patients."
     )
 
@@ -114,7 +126,8 @@ def list_disclosing_parts(
     shared = _list_shared(new, earlier)
     changed = [old for old in earlier if not _has_same_population(new, old) and old.criteria == new.criteria]
     withheld = []
-    for part in sorted(new.sketches.keys() - shown, key=lambda name: (name not in shared, name)) if earlier else ():
+    compared = new.sketches.keys() - shown if earlier else new.sketches.keys() & {new.split_by}
+    for part in sorted(compared, key=lambda name: (name not in shared, name)):
         is_close = any(_has_close_count(new, old, part, min_patients) for old in changed)
         is_bounded = _combines_hidden_cells(new, earlier, part, min_patients)
         if is_close or is_bounded or _discloses(new, shown & shared | {part}, earlier, min_patients):
@@ -131,6 +144,8 @@ def _combines_hidden_cells(
 
     "Fewer than 5" women and "fewer than 5" men of 8 are 4 each, and a 0 among the men makes the few all women.
     """
+    if _has_few(new, column, min_patients) and any(each.split_by == column for each in (new, *earlier)):
+        return True  # the sizes of the parts are such a form
     cells = new.counts.get(column)
     before = {
         frozenset(old.counts[column].items())
@@ -152,7 +167,7 @@ def _is_counted_and_averaged(new: CohortSummary, old: CohortSummary, column: str
 
 def _list_shared(new: CohortSummary, earlier: Iterable[CohortSummary]) -> set[str]:
     """Return the parts that a reader can relate to any other. That two other columns nearly agree, it cannot know."""
-    return {_INCLUDED, EXCLUSIONS, *new.criteria, *(name for old in earlier for name in old.criteria)}
+    return {_INCLUDED, EXCLUSIONS, *(name for each in (new, *earlier) for name in (*each.criteria, each.split_by))}
 
 
 def _discloses(new: CohortSummary, parts: set[str], earlier: Collection[CohortSummary], min_patients: int) -> bool:
@@ -162,7 +177,7 @@ def _discloses(new: CohortSummary, parts: set[str], earlier: Collection[CohortSu
 
 def _gather(cohorts: Iterable[CohortSummary], parts: Collection[str]) -> Sketches:
     texts = {cohort.sketches.get(part, "") for cohort in cohorts for part in parts}
-    return np.concatenate([decode_sketches(text) for text in sorted(texts)])
+    return np.concatenate([decode_sketches(text) for text in sorted(texts) or [""]])
 
 
 def _has_same_population(new: CohortSummary, old: CohortSummary) -> bool:
@@ -180,9 +195,13 @@ def _compare_counts(new: CohortSummary, old: CohortSummary, outcome: str, min_pa
         return f"has a count of {outcome!r} that differs by fewer than {min_patients} patients"
     for selecting, counting in ((new, old), (old, new)):
         for name in sorted({*selecting.criteria} - {*counting.criteria}):
-            if any(count < min_patients for count in counting.counts.get(name, {}).values()):
+            if _has_few(counting, name, min_patients):
                 return f"has criteria that differ in {name!r}, of which a count is hidden"
     return None
+
+
+def _has_few(cohort: CohortSummary, column: str, min_patients: int) -> bool:
+    return any(count < min_patients for count in cohort.counts.get(column, {}).values())
 
 
 def _has_close_count(new: CohortSummary, old: CohortSummary, column: str, min_patients: int) -> bool:

@@ -81,6 +81,12 @@ def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[
             "validation patients from the losses that its validator publishes in each round."
         )
         yield Finding(topic="columns", level="warning", sentence=sentence)
+    elif trains and may_validate(dataset, check) and check.has_solvable_losses:
+        sentence = (
+            f"Fewer than {fewest} validation patients have some value of an input. With a linear model, anyone with "
+            "the models can work out their outcomes from the losses that the site's validator publishes."
+        )
+        yield Finding(topic="columns", level="warning", sentence=sentence)
 
 
 def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: int) -> Check:
@@ -92,7 +98,7 @@ def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: i
     parts = list_disclosing_parts(cohort, outcome, earlier.values(), min_patients)
     if figures is None or not parts:
         return check
-    sentence = f"The report hides what differs by few patients from earlier reports: {', '.join(parts)}."
+    sentence = f"The report hides what differs by few patients from other counts: {', '.join(parts)}."
     check = check.model_copy(update={"figures": figures.model_copy(update={"withheld_parts": parts})})
     return _add_findings(check, Finding(topic="size", level="note", sentence=sentence[:MAX_SENTENCE]))
 

@@ -18,11 +18,11 @@ from pathlib import Path
 
 from flobc.chain.annotations import Annotations
 from flobc.chain.inventory import MISSING, Inventory, build_inventory, list_files, require_regular_files
+from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, IncompleteError, UsageError, VerificationError, VersionError
 from flobc.model_export.export import add_statuses
 from flobc.model_export.folder import CHAIN, FOLDS, MANIFEST, REPORTS, RESULTS_MANIFEST
-from flobc.protocol.genesis import Genesis
 from flobc.protocol.versions import PAGE_FORMAT, describe_format, find_release, read_format
 from flobc.studies.page.results_page import FILES, PAGE, check_results, write_page
 from flobc.studies.results.results import Results
@@ -130,11 +130,12 @@ class ExportError(VerificationError):
         self.args = (f"the study's folder breaks {_RULE}: {message}",)
 
 
-def read_export_annotations(folder: Path, genesis: Genesis) -> Annotations:
+def read_export_annotations(folder: Path, reader: ChainReader) -> Annotations:
     """Return what a study's folder says about its chain, with the signed withdrawals. **Raises** DataError."""
     try:
         outcome = _read_outcome(folder, None)
-        require(outcome.study.genesis == genesis, "its chain belongs to another study")
+        require(outcome.study.genesis == reader.genesis, "its chain belongs to another study")
+        require(not reader.tests(), "its chain has test results that no site has signed")
     except VersionError:
         raise
     except (UsageError, OSError) as error:

@@ -5,6 +5,7 @@ import os
 import shlex
 import shutil
 import sys
+import zipfile
 from contextlib import chdir
 from dataclasses import replace
 from pathlib import Path
@@ -15,11 +16,14 @@ from safetensors.numpy import load_file, save_file
 
 from flobc import run, verify
 from flobc.chain.named_code import require_startable
+from flobc.chain.run_directory import SITE_NODES, load_genesis
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.host.process_pool import ProcessPool
 from flobc.model_export.proof import hash_files
 from flobc.protocol import plugin_rules
+from flobc.protocol.blocks import Block
+from flobc.protocol.encoding import decode, encode
 from flobc.studies.rules.reports import IgnoredReport, OutcomeProof
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.study_export import write_study_export
@@ -157,6 +161,46 @@ def test_invalid_link_in_a_study(study):
     """CHAIN-41."""
     (study / "tables").symlink_to((study / "tables").rename("elsewhere").absolute())
     assert "'tables' is a symbolic link" in say("verify study", 3)
+
+
+def change_entry(path, name, change):
+    with zipfile.ZipFile(path) as old:
+        entries = {each: old.read(each) for each in old.namelist()}
+    with zipfile.ZipFile(path, "w") as new:
+        for each, data in (entries | {name: change(entries[name])}).items():
+            if data is not None:
+                new.writestr(each, data)
+
+
+def test_a_study_shows_no_unsigned_test_results(study):
+    """CHAIN-46."""
+    change_entry(study / "chain.flobc.zip", "tests.json", lambda _: '{"2": {"approval": 0.99}}')
+    assert "approval" not in say("status study")
+    change_entry(study / "chain.flobc.zip", "study.json", lambda _: None)
+    for line in ("status study", "chain report study --out report"):
+        assert "no site has signed" in say(line, 2)
+
+
+def test_invalid_block_is_not_shown(study):
+    """CHAIN-46."""
+
+    def remove_seals(data):
+        return encode(replace(decode(Block, data), certificate=()))
+
+    change_entry(study / "chain.flobc.zip", "blocks/00000002.block", remove_seals)
+    for command in ("status", "chain blocks"):
+        assert "CHAIN-6" in say(f"{command} study", 3)
+
+
+def test_a_name_adds_no_section_to_a_card(receive):
+    """CHAIN-46."""
+    receive("")
+    sites = [["north\n\n## Study", key.hex(), ""] for key in load_genesis(Path("run")).trainers]
+    Path("run", SITE_NODES).write_text(json.dumps({"sites": sites}))
+    say("model export run --out model")
+    card = Path("model/README.md").read_text()
+    assert "\n## Study" not in card
+    assert "does not certify the names" in card
 
 
 def forget_code():

@@ -82,3 +82,23 @@ def test_the_numeric_outcome_of_a_patient_with_unique_inputs_can_be_that_of_any_
     observed = predicted + np.random.default_rng(0).normal(size=100)
     reports = {release_outcomes(Outcomes("number", predicted, np.roll(observed, shift))) for shift in range(20)}
     assert len(reports) == 1
+
+
+def draw_three_classes(probabilities, rare):
+    """A weak model, whose predictions are all different."""
+    logits = np.log(probabilities) + np.random.default_rng(0).normal(0, 0.05, (100, 3))
+    return Outcomes("classes", logits, np.repeat([0, 1, 2], [60, 40 - rare, rare]))
+
+
+def test_a_constant_answer_does_not_count_a_hidden_class():
+    reports = [release_outcomes(draw_three_classes([0.3, 0.6, 0.1], rare)) for rare in range(1, 6)]
+    assert len(set(reports[:4])) == 1
+    assert reports[4].performance
+
+
+@pytest.mark.parametrize("rare", [4, 5])
+def test_neither_the_brier_score_nor_the_site_alone_counts_a_hidden_class(rare):
+    outcomes = draw_three_classes([0.49, 0.49, 0.02], rare)
+    assert ("brier" in release_outcomes(outcomes).performance.metrics) == (rare == 5)
+    measured = performance.measure_outcomes(outcomes, np.arange(100), 5, draw_three_classes([0.3, 0.6, 0.1], rare))
+    assert bool(measured.metrics["accuracy"].minus_alone) == (rare == 5)

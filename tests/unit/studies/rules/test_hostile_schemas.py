@@ -10,7 +10,7 @@ from flobc import DataSource, get_task
 from flobc.errors import DataError
 from flobc.learning.data.task_uri import TaskUri
 from flobc.studies.results.disclosure import release
-from flobc.studies.results.measuring import describe_site, measure_site
+from flobc.studies.results.measuring import SiteData, describe_site, measure_site, read_origin
 from flobc.studies.rules.checks import Check
 from flobc.studies.rules.differencing import describe_cohort
 from flobc.studies.rules.disclosure import judge_check
@@ -33,8 +33,8 @@ def build_schema(label, *columns):
 class Hospital:
     """Two of its 120 patients have stage 5, so table 1 also hides the 26 with stage 4."""
 
-    def __init__(self, folder):
-        stages = np.repeat([1, 2, 3, 4, 5], [22, 40, 30, 26, 2])
+    def __init__(self, folder, counts=(22, 40, 30, 26, 2)):
+        stages = np.repeat([1, 2, 3, 4, 5], counts)
         rows = (f"{stage},{1000 + 7 * row},{row // 2 % 4},{row % 2}" for row, stage in enumerate(stages))
         (folder / "a.csv").write_text("\n".join(["stage,record,ward,died", *rows]))
         self.folder = folder
@@ -44,8 +44,8 @@ class Hospital:
         (self.folder / "s.json").write_bytes(build_schema(label, *columns))
         return TaskUri("a.csv", label["name"], schema="s.json", model="linear")
 
-    def answer(self, *schema, trains=False):
-        options = self.receive(*schema)
+    def answer(self, *schema, trains=False, split_by=""):
+        options = replace(self.receive(*schema), split_by=split_by)
         findings = tuple(TableCheck(self.folder / "a.csv", self.folder / "s.json", options).list_findings(5))
         figures = describe_site(options, self.folder, 5)
         found = Check(findings=findings, patients=figures.flow.patients, trained=72, validated=24, figures=figures)
@@ -124,3 +124,41 @@ def test_only_a_quantity_that_moves_the_predictions_protects_a_rare_value(site, 
     splits = task.load(DataSource(site.folder))
     vector = np.sin(np.arange(task.model_info().size, dtype=np.float32) ** 2)
     assert measure_site(task, splits, vector, rows="all", min_patients=5).withheld == withheld
+
+
+@pytest.mark.parametrize("counts", [(2, 40, 30, 26, 22), (4, 4, 64, 26, 22)])
+def test_the_sizes_of_the_parts_do_not_open_a_hidden_cell(tmp_path, counts):
+    """Stage 5 is hidden to protect stage 1, and its patients are those of the test."""
+    site = Hospital(tmp_path, counts)
+    assert site.answer(DIED, STAGE, WARD, split_by="stage").figures.withheld_parts == ("stage",)
+    assert site.answer(DIED, STAGE, WARD).figures.withheld_parts == ("stage",)
+    assert site.answer({"name": "stage", "classes": STAGE["values"]}, WARD).doubts
+    site.earlier.clear()
+    site.answer(DIED, STAGE)
+    assert "--split-by" in site.answer(DIED, WARD, split_by="stage").doubts[0].sentence
+
+
+def test_a_split_needs_a_steward_only_if_its_parts_nearly_equal_earlier_ones(site):
+    for split_by in ("", "record", "record"):
+        check = site.answer(DIED, WARD, split_by=split_by)
+        assert not check.doubts
+        assert not check.figures.withheld_parts
+    assert site.answer(DIED, WARD, split_by="stage").doubts
+
+
+def test_an_input_that_its_scale_disables_needs_a_steward(site):
+    (doubt,) = site.answer(DIED, STAGE, {"name": "ward", "kind": "number", "mean": 1.5, "scale": 1000}).doubts
+    assert doubt.topic == "units"
+
+
+@pytest.mark.parametrize(
+    ("model", "patients", "is_solvable"), [("linear", 1, True), ("linear", 5, False), ("mlp", 1, False)]
+)
+def test_losses_of_a_linear_model_reveal_the_outcome_behind_a_rare_value(site, model, patients, is_solvable):
+    options = site.receive(STAGE_AS_LABEL, {"name": "died", "kind": "category", "values": [0, 1]}, RECORD)
+    task = get_task(str(replace(options, model=model)))
+    splits = task.load(DataSource(site.folder))
+    alive, dead = (np.flatnonzero(np.asarray(splits.validation.features)[:, place]) for place in (0, 1))
+    found = SiteData(splits, *read_origin(task)).has_solvable_losses(np.append(alive, dead[:patients]), 5)
+    check = Check(patients=120, trained=72, validated=24, has_solvable_losses=found)
+    assert bool(judge_check(check, DatasetPolicy(path="a.csv"), {}, trains=True).doubts) == is_solvable
