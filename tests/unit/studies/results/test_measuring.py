@@ -223,7 +223,7 @@ def test_the_accuracy_of_a_constant_model_gives_no_rare_class_away(tmp_path):
     task, splits, vector = load(tmp_path, draw_columns() | {"y": ["a"] * 497 + ["b", "c", "c"]})
     vector[-3] += 100  # the bias of the frequent class
     exact = measure_site(task, splits, vector, rows="all", min_patients=5)
-    assert exact.performance.metrics["accuracy"].model.value == 497 / 500
+    assert exact.withheld == "few_events"
     assert release(exact, 5, b"").performance is None
 
 
