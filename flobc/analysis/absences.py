@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from flobc.analysis.problem_notices import Notice
 from flobc.errors import DataError
 from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.presence import is_finished
 from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
@@ -22,6 +23,7 @@ CAUSES = {
     "stopped": "It was stopped",
     "failed": "It reported an error, or a training without a usable result. See its log",
     "budget_spent": "Its privacy budget is spent",
+    "finished": "Its script has finished its loop",
     "deadline": "It missed a deadline. Check that it runs, and that --round-timeout gives it enough time",
     "unknown": "It gave no reason. Check that it runs, and that it is not much slower than the others",
 }
@@ -80,6 +82,8 @@ def _find_cause(params: ChainParams, entry: TrainerEntry, height: int) -> str | 
     quiet_rounds = height - (entry.last_decided_height or entry.admitted_height)
     if quiet_rounds <= 0:
         return None
+    if is_finished(params, entry.status):
+        return "finished"
     if entry.status is not Status.PRESENT:
         return entry.status.name.lower() if entry.status.has_left else "deadline"
     # A round that needs only a majority has no deadline to miss. ``missed`` alone would also count faulty updates.

@@ -49,6 +49,7 @@ from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
 from flobc.protocol.blocks import Reason, compute_header_digest
+from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.update_protection import get_protection
 from flobc.research.attacks.registry import build_attacks
 from flobc.research.simulation.run_result import Row, RunResult
@@ -95,7 +96,8 @@ def execute(
             console.say(describe_stop(plan.settings, root))
             raise
         if result.state.height < plan.settings.rounds:
-            console.say(f"The run ended early, because {describe_patience(plan.settings)}.")
+            cause = "too few scripts have steps left" if is_over(result.state) else describe_patience(plan.settings)
+            console.say(f"The run ended early, because {cause}.")
         check_chain(root, console)
         alone = train_alone(result, console) if compare_alone else []
         if result.site_tests:

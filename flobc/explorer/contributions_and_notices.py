@@ -8,9 +8,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from flobc.analysis.advice import Advice
 from flobc.analysis.contribution import Account, ContributionTotals, Statement
 from flobc.analysis.overfitting import Losses, describe_rise
-from flobc.analysis.problem_notices import Advice, Notice, decode_symptoms, find_notices
+from flobc.analysis.problem_notices import Notice, decode_symptoms, find_notices
 from flobc.analysis.site_table import WINDOW, BlockMeasurements, SiteTable, SiteTotals
 from flobc.chain.annotations import SiteNodes
 from flobc.explorer.sqlite_index import Index, Row

@@ -14,6 +14,7 @@ _ABSENCES = {
     "stopped": "It was stopped.",
     "failed": "It reported an error.",
     "budget_spent": "Its privacy budget is spent.",
+    "finished": "Its script has finished its loop.",
     "deadline": "It missed a deadline.",
     "unknown": "It gave no reason.",
 }

@@ -15,7 +15,8 @@ from typing import Any, Literal, NamedTuple
 from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
-from flobc.analysis.problem_notices import Advice, Notice, list_advice
+from flobc.analysis.advice import Advice, list_advice
+from flobc.analysis.problem_notices import Notice
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations, SiteNodes

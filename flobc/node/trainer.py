@@ -10,7 +10,7 @@ the trainer abandons it and starts a new one. If the chain allows several update
 from the last local model.
 
 A trainer that cannot deliver an update leaves, so that the round does not wait for it. If a block shows it as overdue
-or absent although it can train, it asks to return (SYNC-26).
+or absent although it can train, it asks to return (SYNC-26). A trainer whose script has finished never returns.
 
 If the codec has error feedback, each update leaves a residual, which is stored under the update's id before the update
 is sent. The next update includes it, unless the chain rejected the first one (AGG-15).
@@ -28,6 +28,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
 from flobc.errors import DataError, LocalProtocolError
+from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.batched_training import AddTraining, train_jointly
@@ -43,7 +44,7 @@ from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.key_rotation import get_recipients
-from flobc.protocol.consensus.presence import may_return
+from flobc.protocol.consensus.presence import is_finished, may_return
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
@@ -118,6 +119,7 @@ class TrainerSpec:
     the chain, if the genesis does not name the trainer. ``residuals`` stores this trainer's residuals by update id.
     Without it, there is no error feedback. ``started_ms`` is the Unix time at which a service started. The numbers of
     its Presence records begin there, so that they are above those of the process that it replaces.
+    ``has_finished`` says whether its script had reached its end before a restart.
     """
 
     index: int
@@ -128,6 +130,7 @@ class TrainerSpec:
     residuals: ModelStore | None = None
     maker: UpdateMaker = field(default_factory=UpdateMaker)
     started_ms: int = 0
+    has_finished: bool = False
 
 
 WrapTrainer = Callable[[TrainerSpec, TrainerContext], TrainerSpec]
@@ -213,6 +216,7 @@ class TrainerNode:
         self._load_residual: Callable[[], Vector | None] = load_nothing
         self._held: list[Payload] = []
         self._presence: Presence | None = None  # the last one that was sent
+        self._has_finished = member.has_finished
 
     @property
     def _state(self) -> ChainState:
@@ -222,6 +226,12 @@ class TrainerNode:
     def has_diverged(self) -> bool:
         """Whether training from the newest model diverged: its result cannot be encoded, so no update was published."""
         return self._diverged_base == self._state.height
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether the trainer's loop has ended, as this process or the chain knows (SYNC-27)."""
+        entry = self._state.core.trainers.get(self._role.key)
+        return self._has_finished or (entry is not None and is_finished(self._state.params, entry.status))
 
     @property
     def has_spent_budget(self) -> bool:
@@ -260,7 +270,7 @@ class TrainerNode:
                 record = encode_record(sign(duty.message, self._member.identity))
                 if self._environment.follower.publish(record):
                     return True
-            if isinstance(duty, Train) and self._is_free(duty):
+            if isinstance(duty, Train) and not self.has_finished and self._is_free(duty):
                 self._start(duty)
         return False
 
@@ -269,6 +279,7 @@ class TrainerNode:
         state = self._state
         entry = state.core.trainers.get(self._role.key)
         last = self._presence
+        status = Status.BUDGET_SPENT if self.has_finished else status
         if entry is None or (last is not None and (last.height, last.status) == (state.height, status)):
             return
         number = 1 + max(entry.presence_number, self._member.started_ms if last is None else last.number)
@@ -283,7 +294,10 @@ class TrainerNode:
             return
         maximum = self._learning.max_updates
         has_published = self._role.signed[0] >= state.height
-        if maximum is not None and max(self._role.updates, entry.updates) >= maximum:
+        if self.has_finished:
+            if not entry.status.has_left:
+                self.announce(Status.BUDGET_SPENT)
+        elif maximum is not None and max(self._role.updates, entry.updates) >= maximum:
             # A service returns when it starts, which the newest block does not show yet.
             has_returned = self._presence is not None and self._presence.status is Status.PRESENT
             if not has_published and (has_returned or not entry.status.has_left):
@@ -446,7 +460,11 @@ class TrainerNode:
             return
         self._current = None
         if result.payload is None:
-            self._diverged_base = duty.base_height
+            task = self._learning.engine.task
+            self._has_finished = has_capability(task, ProcessTask) and task.has_finished(self._member.shard)
+            if not self._has_finished:
+                self._diverged_base = duty.base_height
+            self._correct_status()  # now, because ``step`` sees the same inputs as before the training
             return
         if self._learning.states is not None:
             self._learning.states.write(self._member.index, duty.base_height + 1, duty.k, result.state)

@@ -17,6 +17,7 @@ from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators
 from flobc.protocol.chain_metric import read_metric
+from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import Step
@@ -277,6 +278,11 @@ class StopHeight:
             self._meter.set("flobc_finished", 1)
             logger.info("finished: the chain has the %d planned blocks", self._rounds)
         return self._is_reached
+
+    def note_trainers(self, state: ChainState) -> None:
+        """Show the chain as finished while too few trainers have steps left. A new trainer could continue it."""
+        if state.genesis.task.startswith("script:"):  # other trainers never finish, and there may be thousands
+            self._meter.set("flobc_finished", int(self._is_reached or is_over(state)))
 
 
 class ChainMetrics:

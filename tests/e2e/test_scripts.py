@@ -6,7 +6,7 @@ import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import numpy as np
@@ -15,6 +15,8 @@ import pytest
 from safetensors import safe_open
 
 from flobc import DataSource, TrainSettings, UsageError, get_task, run
+from flobc.chain.early_end import has_ended_early
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.learning.task_api.calls import closing_task
@@ -46,6 +48,7 @@ for step in range(steps):
     optimizer.zero_grad()
     nn.functional.cross_entropy(model(inputs), labels).backward()
     optimizer.step()
+print(role, index, model[2].bias[0].item(), file=open("endings", "a"), flush=True)
 """
 
 
@@ -169,7 +172,6 @@ def test_a_reference_does_not_depend_on_earlier_ones(open_task):
 @pytest.mark.parametrize(
     ("end", "cause"),
     [
-        ("break", "its loop ended before"),
         ("os.kill(os.getpid(), 9)", "killed by SIGKILL"),
         ("{}['age']", "KeyError: 'age'"),
     ],
@@ -182,6 +184,76 @@ def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end
     assert cause in sentence
     assert "last words" in Path(re.search(r"its log is (\S+)\. ", sentence)[1]).read_text()
     assert [row["accepted"] for row in result.history] == [1] * 4
+
+
+def read_endings():
+    return [line.split() for line in Path("endings").read_text().splitlines()]
+
+
+@pytest.mark.parametrize(("minimum", "updates"), [(1, [2, 2, 1, 1, 1, 1]), (2, [2, 2])])
+def test_a_finished_site_only_validates_and_the_chain_ends_with_too_few_trainers(minimum, updates, caplog):
+    """SYNC-27"""
+    name = write("steps = (9, 24)[index]", "optimizer.param_groups[0]['lr'] = 0.01 * (1 - step / steps)")
+    result = run(task=name, rounds=9, steps=4, min_updates=minimum, directory="run")
+
+    assert [len(block.body.headers) for block in result.blocks] == updates
+    assert len(result.blocks[-1].body.passes[-1].measurements) == 2
+    assert [ending[:2] for ending in read_endings()] == [["trainer", "0"], ["trainer", "1"]][: 3 - minimum]
+    assert [each.cause for each in result.list_notices() if each.kind == "absent"] == ["finished"] * (2 - minimum)
+    assert caplog.text.count("learning rates differ") == caplog.text.count("differ in round 2") == 1
+    assert "starts again" not in caplog.text
+    with closing(open_chain(Path("run"))) as reader:
+        records = list(reader.records())
+        assert has_ended_early(reader.genesis, records, len(updates))
+        assert not has_ended_early(reader.genesis, records, len(updates) - 1)
+        forged = [record[:-1] + bytes([record[-1] ^ 1]) for record in records]
+        assert not has_ended_early(reader.genesis, forged, len(updates))
+
+
+def test_a_finished_trainer_stays_finished_when_its_run_resumes():
+    """SYNC-27"""
+    name = write("steps = (4, 99)[index]")
+    for rounds in (2, 3):
+        result = run(task=name, rounds=rounds, steps=4, validators=1, preset="fedavg", directory="run")
+    assert [len(block.body.headers) for block in result.blocks] == [2, 1, 1]
+
+
+def test_a_loop_that_ends_with_the_last_round_ends_with_the_last_model():
+    result = run(task=write("steps = 8 + index"), rounds=2, steps=4, validators=1)
+    assert read_endings() == [["trainer", "0", str(float(result.vector[-2]))]]
+
+
+@pytest.mark.parametrize("line", ["", "flobc.federate(model, optimizer, **options)"])
+def test_a_new_optimizer_continues_the_federation(line, open_task):
+    each = f"if step == 6: optimizer = torch.optim.SGD(model[2].parameters(), 0.1); {line}"
+    task, splits, first = open_task(write("steps = 12", each))
+    moved = [task.train(first, splits.train, STEPS, 0).vector != first for _ in range(3)]
+    assert [(each[0], each[-1]) for each in moved] == [(True, True), (True, True), (False, True)]
+
+
+def test_each_fit_of_keras_needs_the_line(open_task):
+    Path("train.py").write_text("""
+import keras, numpy, flobc
+model = keras.Sequential([keras.Input([1]), keras.layers.Dense(1)])
+data = [numpy.ones((2, 1))] * 2
+for stage in range(3):
+    model.compile("adam", "mse")
+    model.fit(*data, epochs=3, callbacks=[flobc.federate(model, training=2, validation=data)] * (stage < 2))
+""")
+    task, splits, first = open_task("script:train.py")
+    task.train(first, splits.train, STEPS, 0)
+    with pytest.raises(UsageError, match="for that loop too"):
+        task.train(first, splits.train, STEPS, 0)
+
+
+def test_a_site_recovers_from_a_bad_batch_and_one_with_only_bad_batches_is_not_called_late(caplog):
+    """SYNC-26"""
+    each = "inputs[0, 0] = numpy.nan if role == 'trainer' and (step == 1 or index) else 1"
+    result = run(task=write(each=each), rounds=2, steps=4, validators=1)
+
+    assert [row["accepted"] for row in result.history] == [1, 1]
+    assert caplog.text.count("trainer 0 gave weights that are not finite") == 1
+    assert [each.cause for each in result.list_notices() if each.kind == "absent"] == ["failed"]
 
 
 def test_a_script_that_hangs_is_reported_and_starts_again(open_task, monkeypatch, caplog):

@@ -240,7 +240,7 @@ if "RANK" in os.environ:
     model = torch.nn.parallel.DistributedDataParallel(model)
 optimizer = torch.optim.SGD(model.parameters(), 0.5)
 flobc.federate(model, optimizer, inputs[40:], [(inputs[:40], labels[:40])], loss=loss)
-while True:
+for _ in range(65):  # three rounds, so the study ends early (SYNC-27)
     optimizer.zero_grad()
     loss(model(inputs[40:]), labels[40:]).backward()
     optimizer.step()
@@ -260,7 +260,7 @@ def test_a_script_runs_in_a_study_as_each_site_chooses(federation, names):
     for name, launcher in launchers.items():
         policy = folder / name / "site.yaml"
         policy.write_text(json.dumps(yaml.safe_load(policy.read_text()) | {"trainer": {"launcher": launcher}}))
-    terms = f"--data public --sites {','.join(names)} --dataset patients --rounds 3 --round-timeout 1h --purpose Own"
+    terms = f"--data public --sites {','.join(names)} --dataset patients --rounds 5 --round-timeout 1h --purpose Own"
     digest = sites.ask(f"flobc study propose {study} 'script:train.py {{data}}/size.txt' {terms} --dir north")["digest"]
     for name in names:
         sites.wait_for(name, study)

@@ -47,7 +47,9 @@ SERVICE = (
         ("chain", "task", "ratio", "sync", "trust", "rule", "codec"),
     ),
     Metric("flobc_ready", "1 when the service has caught up and does its work."),
-    Metric("flobc_finished", "1 when the chain has all planned blocks, so that trainers and validators stopped work."),
+    Metric(
+        "flobc_finished", "1 when the chain has all planned blocks or its scripts have finished, so work has stopped."
+    ),
     Metric(
         "flobc_nodes_hindered", "Nodes of this service that do not take part in the chain; the service's log says why."
     ),
@@ -88,7 +90,7 @@ CHAIN = (
     Metric("flobc_trainers", "Admitted trainers, and the active ones for which rounds wait.", ("standing",)),
     Metric(
         "flobc_trainers_absent",
-        "Admitted trainers that do not take part: stopped, failed, budget_spent, deadline or unknown.",
+        "Admitted trainers that do not take part: stopped, failed, budget_spent, finished, deadline or unknown.",
         ("cause",),
     ),
     Metric("flobc_validators", "Validators in force."),

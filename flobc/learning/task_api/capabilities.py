@@ -102,6 +102,12 @@ class ProcessTask(Protocol):
     def assign_all_nodes(self) -> None:
         """Say that this process runs all nodes. Otherwise ``initial_vector`` must not depend on a site's data."""
 
+    def has_finished(self, shard: Examples) -> bool:
+        """Return whether a trainer's loop has ended. Its ``train`` then raises NotFoundError. This must not wait."""
+
+    def finish(self, vector: Vector) -> None:
+        """Give the chain's last model, of shape (D,), to the trainers' processes, and let them end."""
+
     def list_stopped(self) -> Sequence[str]:
         """Return a sentence for each process that has lately stopped or is silent. This must not wait for any."""
 

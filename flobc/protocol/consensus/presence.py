@@ -21,6 +21,7 @@ from flobc.protocol.blocks import Closing, Decision
 from flobc.protocol.consensus.state import ChainState, is_decided
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.messages import Presence, Status, Timeout
+from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import SyncParams, get_target
 
 GRACE_STEP = 2**32 - 1
@@ -33,6 +34,20 @@ def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
     """Return whether a trainer may ask rounds to wait for it again, after the round of ``height`` closed (SYNC-24)."""
     doublings = entry.returns + 1 - params.liveness_rounds
     return doublings < 0 or height >= entry.absent_height + (params.liveness_rounds << min(doublings, MAX_DOUBLINGS))
+
+
+def is_finished(params: ChainParams, status: Status) -> bool:
+    """Return whether a status says that a trainer's loop has ended. Without noise, its budget is of steps (SYNC-27)."""
+    return status is Status.BUDGET_SPENT and not params.privacy.noise
+
+
+def is_over(state: ChainState) -> bool:
+    """Return whether so many trainers have finished that the open round cannot get enough updates (SYNC-27)."""
+    trainers = state.core.trainers
+    finished = {key for key, entry in trainers.items() if is_finished(state.params, entry.status)}
+    finished -= {item.header.trainer for item in state.core.pending.values()}
+    is_open = state.closed is None and state.scoring is None
+    return is_open and bool(finished) and len(trainers) - len(finished) < state.params.sync.min_updates
 
 
 def is_current(state: ChainState, record: Presence) -> bool:

@@ -28,6 +28,7 @@ from flobc.host.process_memory import limit_kept_memory
 from flobc.learning.frameworks.thread_limits import limited_threads, prepare_worker
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.task_api.calls import measure
+from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
@@ -46,6 +47,7 @@ from flobc.ports.stores import LazyChunks, Payload
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.best_model import BestModel, choose_best, get_monitored
+from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync_schemes import is_base_allowed
@@ -157,7 +159,8 @@ class SimulationEngine:
     def run(self, rounds: int) -> None:
         """Continue until the chain has ``rounds`` blocks and the last model is tested.
 
-        The run ends earlier if an observer asks for it, or as ``patience`` in the settings says.
+        The run ends earlier if an observer asks for it, if the trainers' scripts have finished, or as
+        ``patience`` in the settings says.
 
         **Raises** FlobcError if no running node can close the next round.
         """
@@ -178,10 +181,14 @@ class SimulationEngine:
                 logger.warning("%s", sentence)
             self._open_round(self.state)
         self._test_model()
+        task = self._deps.prepared.task
+        is_finished = self._is_finished_or_over if has_capability(task, ProcessTask) else self._is_finished
         # The loop runs short jobs itself, so it must compute exactly like the workers.
         with limited_threads(), inline():
-            if not self.clock.run_until(self._is_finished):
+            if not self.clock.run_until(is_finished):
                 raise FlobcError(self._explain_stop())
+        if has_capability(task, ProcessTask):
+            task.finish(self._engine.get_model(self.state.head.header.model))
 
     def close(self) -> None:
         """Stop the workers and drop their jobs."""
@@ -384,6 +391,16 @@ class SimulationEngine:
         """Run the validators until the chain stops changing. Return whether the run is finished."""
         self._step_validators()
         return self.state.height >= self._rounds and self.state.height in self.collector.tests
+
+    def _is_finished_or_over(self) -> bool:
+        """Like ``_is_finished``, but make the newest block the last one if too few trainers have steps left."""
+        is_finished = self._is_finished()
+        if is_finished or self.state.height >= self._rounds or not is_over(self.state):
+            return is_finished
+        self._rounds = self.state.height
+        if 0 < self._rounds < self._deps.tests_from:
+            self._test_model()
+        return self._is_finished()
 
     def _step_validators(self) -> None:
         moved = [True]

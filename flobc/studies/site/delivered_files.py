@@ -10,6 +10,7 @@ from pathlib import Path
 from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.block_checks import require_blocks
+from flobc.chain.early_end import has_ended_early
 from flobc.chain.inventory import Inventory
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
@@ -49,7 +50,7 @@ def open_result_chain(path: Path) -> closing[ChainReader]:
 def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
     """Return the table of sites for the chain in a verified folder. **Raises** FlobcError."""
     with open_result_chain(folder / CHAIN) as reader:
-        return read_site_table(reader, build_annotations(study).sites, study.proposed.proposal.rounds)
+        return read_site_table(reader, build_annotations(study).sites, reader.height)
 
 
 def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
@@ -69,7 +70,10 @@ def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
         if is_current(study.genesis.version):
             is_replayed = verify_chain(reader, full=False).complete
             require_consented(study, reader)
-        if reader.first > 1 or reader.height != study.proposed.proposal.rounds:
+        rounds = study.proposed.proposal.rounds
+        if reader.height < rounds and has_ended_early(study.genesis, reader.records(), reader.height):
+            rounds = reader.height
+        if reader.first > 1 or reader.height != rounds:
             raise DataError("The study's chain does not have exactly its rounds.")
         headers = require_blocks(reader)
         if height != (best := choose_height(reader)):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from flobc.errors import FlobcError
+from flobc.learning.user_code.task_names import SCRIPT
 from flobc.ports.sites import Assignment, Runner
 from flobc.protocol import versions
 from flobc.runtime.credentials import KafkaAccess
@@ -204,7 +205,9 @@ class StudyNodes:
                     raise
                 run.failure = str(error)
                 return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)
-            run.progress = run.progress.model_copy(update={"height": proposed.proposal.rounds, "problems": ()})
+            may_end_early = run.study.genesis.task.startswith(f"{SCRIPT}:")
+            height = run.height if may_end_early else proposed.proposal.rounds
+            run.progress = run.progress.model_copy(update={"height": height, "problems": ()})
             measured = run.folder.read_measurement()
             run.failure = f"The site's report has no statistics: {measured.failure}" if measured.failure else None
             dataset = policy.datasets.get(item.dataset)

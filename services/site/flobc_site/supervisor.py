@@ -29,6 +29,7 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.analysis.absences import read_attendance
 from flobc.analysis.delivered_model import choose_height
 from flobc.analysis.problem_notices import NoticeWatch, list_sentences
+from flobc.chain.early_end import has_ended_early
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote_ledgers import ASKING, watch_ledgers
@@ -37,6 +38,7 @@ from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, 
 from flobc.extras import has_extra
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
+from flobc.learning.user_code.task_names import SCRIPT
 from flobc.model_export.export import export_folder, read_model
 from flobc.model_export.folder import CHAIN
 from flobc.ops.local.free_ports import find_free_port
@@ -198,6 +200,18 @@ class Supervisor:
                 notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
             self._notices = list_sentences(notices, self._annotations)
             self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
+            if not self._has_result and self._has_ended_early():
+                self._export()
+
+    def _has_ended_early(self) -> bool:
+        if not self._study.genesis.task.startswith(f"{SCRIPT}:"):  # only scripts finish, and this reads the whole log
+            return False
+        with closing(self._open_chain()) as reader:
+            return has_ended_early(reader.genesis, reader.records(), reader.height)
+
+    def _open_chain(self) -> StudyReader:
+        kafka = read_settings(KafkaCommand).build_kafka("export")
+        return StudyReader(str(self._progress.ledger), self._tls, kafka, self._study.genesis, self._work / "validator")
 
     @property
     def _quiet_s(self) -> float:
@@ -242,11 +256,8 @@ class Supervisor:
         folder = self._work / "export"
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
-        kafka = read_settings(KafkaCommand).build_kafka("export")
         try:
-            stored = self._work / "validator"
-            reader = StudyReader(str(self._progress.ledger), self._tls, kafka, self._study.genesis, stored)
-            with closing(reader), closing_task(self._job.task):
+            with closing(self._open_chain()) as reader, closing_task(self._job.task):
                 height = choose_height(reader)
                 export_folder(reader, folder / MODEL, height, self._job.task)
                 export_chain(reader, folder / CHAIN, payloads=False)

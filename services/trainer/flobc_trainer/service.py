@@ -23,12 +23,13 @@ from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.annotations import Annotations
 from flobc.chain.invitations import find_join
-from flobc.errors import FlobcError, LogLostError
+from flobc.errors import FlobcError, LogLostError, NotFoundError
 from flobc.host.process_memory import keep_freed_models
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task, Vector
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment
+from flobc.node.learning_engine import LearningEngine
 from flobc.node.light_follower import LightFollower
 from flobc.node.model_download import ModelUpdater
 from flobc.node.payload_transfer import build_records
@@ -118,6 +119,8 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         assignment = settings.get_shard_assignment()
         host.health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
         watch_task(task, host.health_issues, loop)
+        if has_capability(task, ProcessTask):
+            host.on_last_model.append(partial(finish_task, task, engine))
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
         own = name_trainers(chain, identities, indices)
         host.review = ShareReview(
@@ -155,6 +158,12 @@ def watch_task(task: Task, health_issues: HealthIssues, loop: EventLoop) -> None
 
     look()
     loop.on_stop.append(task.stop_processes)
+
+
+def finish_task(task: ProcessTask, engine: LearningEngine, digest: bytes) -> None:
+    """Let the task's processes end with the last model. This runs on a worker."""
+    with contextlib.suppress(NotFoundError):  # the service is stopping, or others have continued the chain
+        task.finish(engine.get_model(digest))
 
 
 def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:
@@ -195,6 +204,7 @@ class TrainerHost:
         self.find_nonfinite_value: Callable[[int], str | None] = lambda _: None
         self.get_block: Callable[[int], Block | None] = lambda _: None
         self.review: ShareReview | None = None
+        self.on_last_model: list[Callable[[bytes], None]] = []
         self._updates = updates
         # A second sender, because a Presence must not wait behind a large update on a slow link.
         self._presence_sender = UpdateSender(updates, loop.scheduler, loop.fail)
@@ -330,6 +340,9 @@ class TrainerHost:
             return
         self.loop.metrics.set("flobc_ready", 1)
         height = self.follower.state.height
+        while self.on_last_model and self._has_started and self.stop_height.is_reached(height):
+            finish = partial(self.on_last_model.pop(), self.follower.state.head.header.model)
+            self.loop.scheduler.submit("train", finish, 0, lambda _: None)
         if self.stop_height.is_reached(height) or not self._enter_round(height):
             return
         if not self.chain.allows_work(self.follower.state, self.loop.fail):
@@ -339,6 +352,8 @@ class TrainerHost:
                 service.announce(Status.PRESENT)
             service.step()
         self._has_started = True
+        if all(service.has_finished for service in self._services):
+            self.loop.metrics.set("flobc_finished", 1)
         if self.joint is not None:
             self.joint.start()
 
@@ -366,6 +381,7 @@ class TrainerService:
         payloads = [self._keep.spool.get(compute_update_id(header)) for header in self._keep.spool.list_headers()]
         spooled = [payload for payload in payloads if payload is not None and self._is_own(payload.header)]
         signed = [*([] if last is None else [last]), *(payload.header for payload in spooled)]
+        member = replace(member, has_finished=self._keep.finished is not None and self._keep.finished.exists())
         self._node = TrainerNode(
             Environment(self._follower, self._loop.scheduler, Durations(learning.seed)),
             learning,
@@ -416,10 +432,19 @@ class TrainerService:
 
         self._loop.scheduler.submit("spool", lambda: self._keep.store(payload), 0, finish)
 
+    @property
+    def has_finished(self) -> bool:
+        """Whether the trainer's script has reached its end."""
+        return self._node.has_finished
+
     def step(self) -> None:
         """Start what the trainer has to do."""
         self._node.step()
-        if self._node.has_diverged:
+        if self._node.has_finished:
+            if self._keep.finished is not None:  # the last trainer's leave is in no block
+                with contextlib.suppress(OSError):  # other parts report a full disk
+                    self._keep.finished.touch()
+        elif self._node.has_diverged:
             self._participation.on_useless_training()
         elif self._node.has_spent_budget:
             self._participation.on_spent_budget()
@@ -430,7 +455,8 @@ class TrainerService:
 
     def on_block(self, state: ChainState) -> None:
         """Cancel and delete updates that are too old. Check whether the trainer takes part in the chain."""
-        self._participation.on_block(state)
+        if not self._node.has_finished:
+            self._participation.on_block(state)
         for header, upload in self._sending.items():
             if not self._is_of_use(header):
                 upload.cancel()

@@ -38,11 +38,12 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class TrainerStorage:
-    """The stores of one trainer."""
+    """The stores of one trainer. The file ``finished`` exists once its script has reached its end."""
 
     spool: FilePayloads
     signed: FileLastHeader
     residuals: ModelStore | None = None
+    finished: Path | None = None
 
     def store(self, payload: Payload) -> bool:
         """Store an update before it is sent, or finish storing it. Return False if the disk does not take it."""
@@ -70,7 +71,8 @@ def open_storage(settings: TrainerSettings, chain: bytes, identity: Identity, in
         remove_unfinished(directory)
     # A power failure can only leave an older residual in a reused file, which is no worse than losing it.
     store = _CachedResiduals if settings.trainers_per_process == 1 else FileModels
-    return TrainerStorage(FilePayloads(settings.data / name), signed, store(residuals, flush=False))
+    finished = settings.data / f"finished-{chain.hex()[:16]}-{identity.public_key.hex()[:16]}"
+    return TrainerStorage(FilePayloads(settings.data / name), signed, store(residuals, flush=False), finished)
 
 
 class _CachedResiduals(FileModels):

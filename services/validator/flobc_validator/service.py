@@ -456,6 +456,7 @@ class ValidatorService:
         if takes_part(state, self._key) != self._is_member:
             self._is_member = not self._is_member
             self.on_membership(self._is_member)
+        self._stop_height.note_trainers(state)
         if not self._is_looked_over or self._stop_height.is_reached(state.height):
             return
         if self._chain.allows_work(state, self._loop.fail):

@@ -142,5 +142,5 @@ def with_keras():
 
 
 state, loss = globals()[f"with_{sys.argv[1]}"]()
-if os.environ.get("RANK", "0") == "0":
+if os.environ.get("RANK", "0") == "0" and "FLOBC_SCRIPT_ROLE" not in os.environ:
     save_file(state, "alone.safetensors", {"loss": str(float(loss))})

@@ -13,6 +13,7 @@ import pytest
 
 from flobc import RunResult, run
 from flobc.analysis.absences import CAUSES
+from flobc.analysis.advice import list_advice
 from flobc.analysis.problem_notices import (
     _LEFT_OUT,
     _SITE_DATA,
@@ -22,7 +23,6 @@ from flobc.analysis.problem_notices import (
     decode_symptoms,
     encode_symptoms,
     find_notices,
-    list_advice,
     list_sentences,
     read_notices,
     read_symptoms,

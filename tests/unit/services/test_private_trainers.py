@@ -108,7 +108,7 @@ def publish_one(genesis: Genesis, member: TrainerSpec) -> Payload:
 
 def test_no_round_waits_for_a_trainer_that_restarts_with_a_spent_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     """SYNC-26: the trainer knows only the newest block, in which it has already left."""
-    chain = Chain(1, 2)
+    chain = Chain(1, 2, build_private_params())
     chain.play_round()
     chain.announce(1, Status.BUDGET_SPENT)
     chain.play_round(0)

@@ -91,7 +91,7 @@ def _end_with_node(folder: Path) -> None:
     except OSError:  # a rank on another machine need not see the folder; it ends when it loses the first rank
         return
     shutil.rmtree(folder, ignore_errors=True)
-    _end()
+    end_rank(1)
 
 
 @contextmanager
@@ -101,14 +101,15 @@ def ending_on_error() -> Iterator[None]:
         yield
     except Exception:  # the script's own code runs here
         sys.excepthook(*sys.exc_info())
-        _end()
+        end_rank(1)
 
 
-def _end() -> None:
+def end_rank(code: int) -> None:
+    """End this process and its children at once, with this exit code."""
     for child in psutil.Process().children(recursive=True):
         with suppress(psutil.Error):
             child.kill()
-    os._exit(1)
+    os._exit(code)
 
 
 def main() -> None:

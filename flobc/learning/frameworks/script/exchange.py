@@ -9,14 +9,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import numpy as np
 import torch
 from torch import nn
+from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
-from flobc.learning.frameworks.script.entry import ending_on_error, is_launched, renew_generators
+from flobc.learning.frameworks.script.entry import end_rank, ending_on_error, is_launched, renew_generators
 from flobc.learning.frameworks.script.export import Export
 from flobc.learning.frameworks.script.messages import (
     EXPORT,
@@ -27,6 +29,7 @@ from flobc.learning.frameworks.script.messages import (
     choose_pause_s,
     receive,
 )
+from flobc.learning.frameworks.script.optimizers import Stages, forget_moments, iterate_weights
 from flobc.learning.frameworks.script.overwrites import (
     unwrap_optimizer,
     validate_no_copy,
@@ -34,7 +37,7 @@ from flobc.learning.frameworks.script.overwrites import (
     watch_loads,
 )
 from flobc.learning.frameworks.script.ranks import Ranks
-from flobc.learning.frameworks.script.weights import Weights, unwrap
+from flobc.learning.frameworks.script.weights import Weights, reshard, unwrap
 from flobc.protocol.chain_metric import ChainMetric
 
 OWN_RANKS = (
@@ -57,6 +60,8 @@ class Loop:
         examples: The number of training examples of all ranks.
         evaluate: Returns this rank's metrics and their weight among the ranks, and the number of all examples.
         reset_optimizer: Forgets the moments of an optimizer that is not torch's.
+        get_learning_rate: Returns the rate of such an optimizer.
+        stages: For a loop without callbacks: decides which steps of optimizers count.
         tokenizer: What prepares the inputs of a transformers model.
         warnings: Sentences for the node's user.
     """
@@ -66,6 +71,8 @@ class Loop:
     examples: int
     evaluate: Callable[[], tuple[Mapping[str, Any], int, int]]
     reset_optimizer: Callable[[], None] = lambda: None
+    get_learning_rate: Callable[[], float] = lambda: 0
+    stages: Stages | None = None
     tokenizer: Any = None
     warnings: tuple[str, ...] = ()
 
@@ -76,29 +83,74 @@ class Exchange:
     An error in them ends the script. A loop that skips failed batches would otherwise hide it, and never answer.
     """
 
-    def __init__(self, folder: Path, metric: ChainMetric | None) -> None:
+    def __init__(self, folder: Path) -> None:
+        self.metric: ChainMetric | None = None
+        self.trainers: WeakSet[Any] = WeakSet()  # those that have the callback
         self._folder = folder
-        self._metric = metric
-        self._steps_left = 0
-        self._has_trained = False
+        self._training = Request(action="train")
+        self._rates: list[float] = []  # one for each step of this training
+        self._trained: set[int] = set()
+        self._optimizers: WeakSet[Any] = WeakSet()
+        self._unchecked: list[Any] = []
+        self._is_in_loop = False
 
     @ending_on_error()
     def begin(self, loop: Loop) -> None:
-        """Describe the model to the node, and return with the weights of the first round."""
+        """Describe the model, and return with the first round's weights. A later loop continues the open round."""
         if not is_launched():
             raise UsageError(OWN_RANKS)
+        is_later = bool(self._trained)
+        trained = _identify_weights(loop.module)
+        if is_later and trained != self._trained:
+            raise UsageError("A second loop trains another model, but a chain has only one; federate only one model.")
+        self._trained = trained
         self._loop = loop
+        self._is_in_loop = True
+        self._counted = [unwrap_optimizer(each) for each in loop.optimizers]
+        for optimizer in self._counted:
+            self._adopt(optimizer)
+        if not is_later:
+            self._introduce(loop)
+
+    def end_loop(self) -> None:
+        """Note that a library's loop has ended. The code after it is for the trainer, so a validator's copy ends."""
+        self._is_in_loop = False
+        if self._training.action == "reference":
+            end_rank(0)
+
+    @ending_on_error()
+    def require_loop(self) -> None:
+        """Refuse a training step outside the federated loops, which the chain would never see."""
+        if not self._is_in_loop:
+            raise UsageError("The script trains the model again after its loop; call flobc.federate for that loop too.")
+
+    def _adopt(self, optimizer: Any) -> None:
+        if not self._trained.issuperset(map(id, iterate_weights(optimizer))):
+            raise UsageError(
+                "The optimizer trains weights that are not part of the model; give flobc.federate a module with all."
+            )
+        self._optimizers.add(optimizer)
+        self._unchecked.append(optimizer)
+
+    @ending_on_error()
+    def _on_step(self, optimizer: Any, *_: Any) -> None:
+        """Notice a step of any torch optimizer, because a script may build a new one at any time."""
+        if self._trained.isdisjoint(map(id, iterate_weights(optimizer))):
+            return
+        self.require_loop()
+        self._optimizers.add(optimizer)
+        if self._loop.stages is not None and self._loop.stages.note_step(optimizer):
+            if optimizer not in self._counted:
+                self._counted = [optimizer]
+                self._adopt(optimizer)
+            self.count_step()
+
+    def _introduce(self, loop: Loop) -> None:
         self._ranks = Ranks()
         if self._ranks.is_first:
             self._claim_folder()
         self._weights = Weights(loop.module, self._ranks)
-        self._optimizers = [unwrap_optimizer(each) for each in loop.optimizers]
-        known = set(map(id, loop.module.parameters()))
-        groups = (group for optimizer in self._optimizers for group in optimizer.param_groups)
-        if any(id(weight) not in known for group in groups for weight in group["params"]):
-            raise UsageError(
-                "The optimizer trains weights that are not part of the model; give flobc.federate a module with all."
-            )
+        register_optimizer_step_post_hook(self._on_step)
         watch_loads(unwrap(loop.module))
         renew_generators()
         self._weights.store(self._folder / VECTOR, is_trained=False)
@@ -111,7 +163,7 @@ class Exchange:
                 files=self._export.digest_files(),
                 constants=self._export.digest_constants(),
                 examples=loop.examples,
-                metric=self._metric,
+                metric=self.metric,
                 warnings=loop.warnings,
             )
         )
@@ -119,24 +171,25 @@ class Exchange:
     @ending_on_error()
     def count_step(self) -> None:
         """After a round's last step, hand out the weights, and return with the next ones."""
+        if self._training.action == "finish":
+            self._serve(Reply())
         validate_no_load(unwrap(self._loop.module))
-        self._steps_left -= 1
-        if self._steps_left:
+        rates = (float(group.get("lr") or 0) for optimizer in self._counted for group in optimizer.param_groups)
+        self._rates.append(max(rates, default=self._loop.get_learning_rate()))
+        if len(self._rates) < self._training.steps:
             return
-        if not self._has_trained:
-            self._has_trained = True
-            for optimizer in self._optimizers:
-                validate_no_copy(optimizer)
+        while self._unchecked:
+            validate_no_copy(self._unchecked.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
-        self._serve(Reply())
+        self._serve(Reply(learning_rate=float(np.mean(self._rates))))
 
     def _claim_folder(self) -> None:
         try:
             (self._folder / "claimed").touch(exist_ok=False)
         except FileExistsError:
             raise UsageError(
-                "A second loop has begun. Federate only one, after init_process_group, and let the launcher restart no "
-                "ranks."
+                "A second process acts as rank 0. Call flobc.federate after init_process_group, and let the launcher "
+                "restart no ranks."
             ) from None
         except FileNotFoundError:
             raise UsageError(
@@ -150,10 +203,11 @@ class Exchange:
                 answer.send(self._folder)
             request = self._await_request()
             self._weights.load(self._folder / VECTOR)
-            if request.action == "reference":
+            if request.action in ("reference", "recover"):
                 self._reset_optimizers()
-            if request.steps:
-                self._steps_left = request.steps
+            if request.steps or request.action == "finish":
+                self._training = request
+                self._rates = []
                 return
             with self._evaluating():
                 answer = self._evaluate() if request.action == "evaluate" else self._save(request)
@@ -172,8 +226,7 @@ class Exchange:
     def _reset_optimizers(self) -> None:
         """Forget the moments. A reference must show where this model should move, not where earlier ones did."""
         for optimizer in self._optimizers:
-            if not isinstance(optimizer, torch.optim.Adagrad):  # it needs its state, which holds no direction
-                optimizer.state.clear()
+            forget_moments(optimizer)
         self._loop.reset_optimizer()
 
     @contextmanager
@@ -202,6 +255,12 @@ class Exchange:
         save = self._export.save_file if request.action == "save_file" else self._export.save_folder
         save(self._folder / EXPORT)
         return Reply()
+
+
+def _identify_weights(module: nn.Module) -> set[int]:
+    """Return the ids of a module's parameters. Keras keeps those that are frozen as buffers."""
+    reshard(module)
+    return {id(each) for each in (*module.parameters(), *module.buffers()) if isinstance(each, nn.Parameter)}
 
 
 def name_metrics(metrics: Mapping[str, Any]) -> dict[str, float]:

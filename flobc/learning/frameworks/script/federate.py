@@ -6,6 +6,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -84,12 +85,23 @@ def _join(model: Any, metric: ChainMetric | None, given: dict[str, Any]) -> Any:
         raise UsageError(f"flobc.federate got a {type(model).__name__}; give it a model or a Trainer.")
     if FOLDER_VARIABLE not in os.environ:
         return sys.modules["keras"].callbacks.Callback() if kind == "keras_loop" else None
-    from flobc.learning.frameworks.script.exchange import Exchange  # noqa: PLC0415 - loads torch
-
     join = import_module(f"{__package__}.{kind}").join
-    exchange = Exchange(Path(os.environ[FOLDER_VARIABLE]), metric)
+    exchange = _open_exchange()
+    exchange.metric = metric
+    if kind in ("transformers_loop", "lightning_loop"):
+        if model in exchange.trainers:  # a second callback would count each step twice
+            return None
+        exchange.trainers.add(model)
     try:
         inspect.signature(join).bind(exchange, model, **given)
     except TypeError as error:
         raise UsageError(f"flobc.federate for a {type(model).__name__}: {error}; see `flobc docs scripts`.") from None
     return join(exchange, model, **given)
+
+
+@cache
+def _open_exchange() -> Any:
+    """Return the exchange of this process, which all stages of a training share."""
+    from flobc.learning.frameworks.script.exchange import Exchange  # noqa: PLC0415 - loads torch
+
+    return Exchange(Path(os.environ[FOLDER_VARIABLE]))

@@ -65,7 +65,24 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         if getattr(self.model.optimizer, "ema_overwrite_frequency", None):
             raise UsageError("With ema_overwrite_frequency, the optimizer would undo the chain's model; leave it out.")
         _renew_seeds(self.model)
-        self._exchange.begin(Loop(wrap_keras(self.model), [], self._examples, self._evaluate, self._reset_optimizer))
+        self._exchange.begin(
+            Loop(wrap_keras(self.model), [], self._examples, self._evaluate, self._reset_optimizer, self._get_rate)
+        )
+
+    def on_train_end(self, logs: Any = None) -> None:
+        self._first_state = None  # the next stage may have another optimizer
+        self._exchange.end_loop()
+        self._last_step = (self.model.optimizer, int(self.model.optimizer.iterations))
+        # Keras's optimizers have no hooks, so only a gradient shows a later fit that lacks this callback.
+        for weight in self.model.trainable_weights:
+            weight.value.register_post_accumulate_grad_hook(self._on_gradient)
+
+    def _on_gradient(self, _weight: Any) -> None:
+        if (self.model.optimizer, int(self.model.optimizer.iterations)) != self._last_step:  # not for a saliency map
+            self._exchange.require_loop()
+
+    def _get_rate(self) -> float:
+        return float(keras.ops.convert_to_numpy(getattr(self.model.optimizer, "learning_rate", 0)))
 
     def on_train_batch_end(self, batch: int, logs: Any = None) -> None:
         self._batches += 1
@@ -83,7 +100,7 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         # The counter of steps stays, because the schedule follows it.
         moments = [each for each in getattr(self.model.optimizer, "variables", ()) if each.shape]
         if self._first_state is None:
-            self._first_state = [each.value.detach().clone() for each in moments]
+            self._first_state = [each.value.detach().nan_to_num(posinf=0, neginf=0) for each in moments]
         for variable, first in zip(moments, self._first_state, strict=False):
             variable.assign(first)
 

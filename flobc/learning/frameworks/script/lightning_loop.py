@@ -21,7 +21,9 @@ def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: 
     lightning = import_module("pytorch_lightning" if is_old else "lightning.pytorch")
     hooks = _Hooks(exchange, lightning.__name__, training, validation)
     trainer.callbacks.append(
-        lightning.callbacks.LambdaCallback(on_train_start=hooks.begin, on_train_batch_end=hooks.count)
+        lightning.callbacks.LambdaCallback(
+            on_train_start=hooks.begin, on_train_batch_end=hooks.count, on_train_end=hooks.end
+        )
     )
 
 
@@ -43,6 +45,9 @@ class _Hooks:
         self._step = trainer.global_step
         evaluate = partial(_validate, import_module(self._package), trainer, loader)
         self._exchange.begin(Loop(trainer.model, trainer.optimizers, examples, evaluate))
+
+    def end(self, *_: Any) -> None:
+        self._exchange.end_loop()
 
     def count(self, trainer: Any, *_: Any) -> None:
         if trainer.global_step != self._step:  # otherwise it only accumulates gradients

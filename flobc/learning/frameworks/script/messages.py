@@ -58,15 +58,24 @@ class Description(Message):
 
 
 class Request(Message):
-    """What the script does next with the model in ``VECTOR``. ``reference`` trains with a new optimizer state."""
+    """What the script does next with the model in ``VECTOR``.
 
-    action: Literal["train", "reference", "evaluate", "save_file", "save_folder"]
+    ``reference`` is a validator's training, and ``recover`` repeats a trainer's. Both reset the optimizer's moments.
+    After ``finish``, the script runs to its end, unless its loop takes another step.
+    """
+
+    action: Literal["train", "reference", "recover", "finish", "evaluate", "save_file", "save_folder"]
     steps: int = 0
 
 
 class Reply(Message):
-    """The end of a request. An evaluation has ``figures``, with ``loss``, and the number of its ``examples``."""
+    """The end of a request.
 
+    An evaluation has ``figures``, with ``loss``, and the number of its ``examples``. A training has the mean
+    ``learning_rate`` of its steps.
+    """
+
+    learning_rate: float = 0
     figures: dict[str, float] = {}
     examples: int = 0
 

@@ -48,7 +48,7 @@ def _note_load(module: nn.Module, *_: Any) -> None:
 
 def validate_no_load(module: nn.Module) -> None:
     """Refuse other weights that were loaded since the last call, unless the loop put its own back afterwards."""
-    samples, _loads[module] = _loads[module], []
+    samples, _loads[module] = _loads.get(module, []), []
     if samples and samples[0] != samples[-1]:
         raise UsageError("The script loads other weights over the chain's model; load them before flobc.federate.")
 

@@ -39,6 +39,7 @@ _HUNG_S = 1800.0
 """The time after which gloo too gives up a collective."""
 _HUNG_FACTOR = 20
 """A script hangs only if it is also silent this many times longer than its slowest answer to such a request took."""
+_NO_LOOP = "it ended before a loop that was given to flobc.federate began"
 _ERROR = re.compile(r"(?P<rank>\[rank\d+\]: )?(?P<text>[\w.]*(Error|Exception|\.py: error): .+)")
 _OF_LAUNCHER = re.compile(r"ChildFailedError|CalledProcessError|SignalException")
 _SIGNAL = re.compile(r"Signal \d+ \((SIG(?!TERM|ABRT)\w+)\) received")
@@ -49,6 +50,10 @@ logger = logging.getLogger("flobc.script")
 
 class ScriptEndedError(DataError):
     """A script has ended, although its node still needed it."""
+
+
+class LoopFinishedError(DataError):
+    """A script has reached its regular end before it answered."""
 
 
 class _Output:
@@ -113,15 +118,15 @@ class ScriptProcess:
         self.close = weakref.finalize(self, _stop, os.getpid(), self._launcher, lock, self.folder)
 
     def ask(self, request: Request, vector: Vector) -> Reply:
-        """Hand a model of shape (D,) to the script, and wait for its reply. **Raises** ScriptEndedError."""
+        """Hand a model of shape (D,) to the script, and wait for its reply. **Raises** like ``wait_for``."""
         vector.tofile(self.folder / VECTOR)
         request.send(self.folder)
-        cause = f"its loop ended before the federated optimizer had taken the round's {request.steps} steps"
         slowest_s = self._slowest_s.get(request.action)
         # The first answer has no limit, because nothing says how long it should take.
         limit_s = math.inf if slowest_s is None else max(_HUNG_S, _HUNG_FACTOR * slowest_s)
+        limit_s = _HUNG_S if request.action == "finish" else limit_s
         started_s = time.monotonic()
-        reply = self.wait_for(Reply, f"{cause}, so it may need more epochs", limit_s)
+        reply = self.wait_for(Reply, limit_s)
         self._slowest_s[request.action] = max(slowest_s or 0, time.monotonic() - started_s)
         return reply
 
@@ -129,10 +134,10 @@ class ScriptProcess:
         """Return the model that belongs to the script's last message. **Shapes**: (D,)."""
         return np.fromfile(self.folder / VECTOR, np.float32)
 
-    def wait_for(self, kind: type[M], if_finished: str, limit_s: float = math.inf) -> M:
+    def wait_for(self, kind: type[M], limit_s: float = math.inf) -> M:
         """Return the next message. A script that prints nothing for ``limit_s`` meanwhile is ended.
 
-        **Raises** ScriptEndedError, with ``if_finished`` as the cause of a regular end.
+        **Raises** LoopFinishedError after a regular end, and ScriptEndedError after any other.
         """
         started_s = time.monotonic()
         while self._launcher.poll() is None:
@@ -147,7 +152,13 @@ class ScriptProcess:
                 self._report_delay(waited_s)
             time.sleep(choose_pause_s(waited_s))
         code = self._launcher.returncode
-        raise self._end(lambda lines: find_cause(lines, code) if code else if_finished)
+        if code or not self.close.alive:
+            raise self._end(lambda lines: find_cause(lines, code))
+        if kind is not Reply:
+            raise LoopFinishedError(str(self._end(lambda _: _NO_LOOP)))
+        self.delay = ""
+        self.close()
+        raise LoopFinishedError(f"The loop of {self._name} has no steps left.")
 
     def _report_delay(self, waited_s: float) -> None:
         self._patience_s *= 2  # so a script that is merely slow soon causes no more warnings

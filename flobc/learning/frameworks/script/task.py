@@ -1,8 +1,9 @@
 """The task ``script:FILE ARGUMENT...``. Each trainer and each validator has its own run of the script.
 
 **Theory of operation.** An example of this task stands for a node. The first call for a node starts its script, which
-then keeps running, so optimizer, schedule and the place in the data continue from round to round. If a script stops
+then keeps running, so optimizer, schedule and the place in the data continue from round to round. If a script fails
 or hangs, it is started again and the call is repeated. If it stops again before it has answered, the call fails.
+A trainer's script that reaches its regular end is finished, and never starts again.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.learning.frameworks.pytorch.device import list_device_variables
 from flobc.learning.frameworks.script.entry import Seeding
 from flobc.learning.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
-from flobc.learning.frameworks.script.process import ScriptEndedError, ScriptProcess
+from flobc.learning.frameworks.script.process import LoopFinishedError, ScriptEndedError, ScriptProcess
 from flobc.learning.task_api.capabilities import REHEARSAL_MOVE, Suggestions
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec
@@ -45,7 +46,12 @@ logger = logging.getLogger(__name__)
 _ROLES = ("trainer", "validator")
 _STEPS = 20
 """Few enough for a short script to last several rounds, and enough that an update is not a plain gradient."""
-_NO_LOOP = "it ended before a loop that was given to flobc.federate began"
+_RATE_FACTOR = 1.5
+"""Sites whose learning rates differ by more follow other schedules. Epochs of nearly equal length stay below it."""
+_SAME_CLOCK = (
+    "give every site's loop and schedule the same number of steps, for example with max_steps or with "
+    "RandomSampler(data, num_samples=N) (`flobc docs scripts one-clock`)"
+)
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
 _ONE_RANK = {"RANK": "0", "LOCAL_RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "localhost", "MASTER_PORT": "0"}
@@ -54,7 +60,10 @@ _ONE_RANK = {"RANK": "0", "LOCAL_RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "
 
 @dataclass(eq=False)
 class _Node:
-    """A trainer or validator. ``problem`` says why its script stopped, until it answers again."""
+    """A trainer or validator. ``problem`` says why its script stopped, until it answers again.
+
+    ``steps`` counts those of its newest process. ``rate`` has its last trained round, and the learning rate in it.
+    """
 
     role: str
     index: int
@@ -62,6 +71,9 @@ class _Node:
     process: ScriptProcess | None = None
     examples: int = 0
     newest_round: int = 0
+    steps: int = 0
+    rate: tuple[int, float] | None = None
+    is_finished: bool = False
     problem: str = ""
     evaluated: tuple[bytes, Reply] | None = None
 
@@ -91,6 +103,7 @@ class ScriptTask:
         self._first: Vector | None = None
         self._by_parameter: tuple[Description, Vector] | None = None
         self._warned: set[str] = set()
+        self._have_rates_differed = False
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return few nodes, because each is a process with its own model. Of the training, only ``steps`` applies."""
@@ -177,7 +190,7 @@ class ScriptTask:
         if self._by_parameter is None:
             self.stop_processes()  # a device may have no room for a second model
             with closing(self._launch(_Node(*self._own), "by_parameter")) as process:
-                self._by_parameter = process.wait_for(Description, _NO_LOOP), process.read_vector()
+                self._by_parameter = process.wait_for(Description), process.read_vector()
         return self._by_parameter
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
@@ -203,24 +216,106 @@ class ScriptTask:
         return metric or (ACCURACY if ACCURACY.name in metrics else None)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Let a node's script take its next steps from ``vector``, of shape (D,). **Raises** DataError, UsageError."""
+        """Let a node's script take its next steps from ``vector``, of shape (D,).
+
+        **Raises** DataError, UsageError; NotFoundError if a trainer has no update for this round.
+        """
         if settings.steps is None:
             raise UsageError(f"FLoBC does not know the epochs of {self.name}; give the length of a round as --steps.")
         node = self._find_node(examples)
-        is_trainer = node.role == "trainer"
-        if is_trainer and not node.newest_round and settings.round > settings.first_round:
+        if node.role == "validator":
+            with node.lock:
+                return TrainResult(self._train_reference(node, vector, settings.steps), node.examples, math.nan)
+        if not node.newest_round and settings.round > settings.first_round:
             logger.warning(
                 "%s begins in round %d, with a new optimizer and schedule unless it resumes from its own checkpoint.",
                 self._name_node(node),
                 settings.round,
             )
         node.newest_round = settings.round
-        request = Request(action="train" if is_trainer else "reference", steps=settings.steps)
         with node.lock:
-            if is_trainer and settings.round < node.newest_round:  # it would only use up the script's schedule
-                raise NotFoundError(f"Round {settings.round} has ended while {self.name} was busy.")
-            with self._asking(node, request, vector) as (process, _):
-                return TrainResult(process.read_vector(), node.examples, math.nan)
+            # A round that has ended meanwhile would only use up the script's schedule.
+            if not node.is_finished and settings.round >= node.newest_round:
+                try:
+                    return TrainResult(self._train_round(node, vector, settings.steps), node.examples, math.nan)
+                except LoopFinishedError:
+                    self._note_finish(node, settings)
+        raise NotFoundError(f"{self._name_node(node)} has no update for round {settings.round}.")
+
+    def _train_round(self, node: _Node, vector: Vector, steps: int) -> Vector:
+        number = node.newest_round
+        trained, rate = self._take_steps(node, Request(action="train", steps=steps), vector)
+        node.rate = (number, rate)
+        self._compare_rates(number)
+        if np.isfinite(trained).all():
+            return trained
+        logger.warning(
+            "In round %d, a step of %s gave weights that are not finite (NaN or infinity). It repeats the round with "
+            "its next batches and a reset optimizer; check its data for missing values, and its learning rate.",
+            *(number, self._name_node(node)),
+        )
+        return self._take_steps(node, Request(action="recover", steps=steps), vector)[0]
+
+    def _train_reference(self, node: _Node, vector: Vector, steps: int) -> Vector:
+        """Train in a validator's script. It needs only batches, so it starts again when it has none left."""
+        trainer = self._get_node("trainer", node.index)
+        if node.process is not None and trainer.is_finished and 0 < trainer.steps < node.steps + steps:
+            node.process.close()  # before it reaches the code after the loop, which the trainer has run
+        while not node.is_finished:
+            try:
+                return self._take_steps(node, Request(action="reference", steps=steps), vector)[0]
+            except LoopFinishedError:
+                node.is_finished = not node.steps
+        raise DataError(
+            f"{self._name_node(node)} ends before it has taken {steps} steps; let it resume from no checkpoint."
+        )
+
+    def _take_steps(self, node: _Node, request: Request, vector: Vector) -> tuple[Vector, float]:
+        with self._asking(node, request, vector) as (process, reply):
+            node.steps += request.steps
+            return process.read_vector(), reply.learning_rate
+
+    def _note_finish(self, node: _Node, settings: TrainSettings) -> None:
+        if node.rate is None and settings.round <= settings.first_round:
+            raise UsageError(
+                f"The loop of {self._name_node(node)} ended before the federated optimizer had taken the round's "
+                f"{settings.steps} steps; give it more epochs, remove its old checkpoint, or lower --steps."
+            )
+        node.is_finished = True
+        node.problem = ""
+        logger.warning(
+            "%s has finished its loop, so it sends no update from round %d on, and its site only validates. If other "
+            "sites continue, the model may forget its data; %s.",
+            *(self._name_node(node), settings.round, _SAME_CLOCK),
+        )
+
+    def _compare_rates(self, number: int) -> None:
+        rates = {
+            each.index: each.rate[1] for each in list(self._nodes.values()) if each.rate and each.rate[0] == number
+        }
+        listed = ", ".join(f"{rate:.3g} at trainer {index}" for index, rate in sorted(rates.items()))
+        logger.info("learning rate in round %d: %s", number, listed)
+        if max(rates.values()) > _RATE_FACTOR * min(rates.values()) and not self._have_rates_differed:
+            self._have_rates_differed = True
+            logger.warning("The sites' learning rates differ in round %d (%s); %s.", number, listed, _SAME_CLOCK)
+
+    def has_finished(self, shard: Examples) -> bool:
+        """Return whether a trainer's script has reached its regular end."""
+        return self._find_node(shard).is_finished
+
+    def finish(self, vector: Vector) -> None:
+        """Give the last model, of shape (D,), to the trainers. A script without further steps runs to its end."""
+        for node in list(self._nodes.values()):
+            with node.lock:
+                if node.role != "trainer" or node.process is None or not node.process.close.alive:
+                    continue
+                try:
+                    node.process.ask(Request(action="finish"), vector)
+                except LoopFinishedError:
+                    node.is_finished = True
+                except DataError as error:
+                    logger.warning("%s The chain had its last block by then.", error)
+                node.process.close()
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Score ``vector``, of shape (D,), on a script's validation data. **Raises** DataError."""
@@ -323,8 +418,9 @@ class ScriptTask:
             return node.process
         if node not in list(self._nodes.values()):  # this call was waiting when the task was closed
             raise DataError(f"{self._name_node(node)} was stopped.")
+        node.steps = 0
         process = node.process = self._launch(node, "common")
-        description = process.wait_for(Description, _NO_LOOP)
+        description = process.wait_for(Description)
         node.examples = description.examples
         for sentence in description.warnings:
             self._warn_once(sentence)

@@ -13,6 +13,7 @@ from torch import Tensor, nn
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation, move_batch
 from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.frameworks.script.optimizers import Stages
 from flobc.learning.frameworks.script.overwrites import unwrap_optimizer
 from flobc.learning.frameworks.script.weights import unwrap
 
@@ -40,9 +41,17 @@ def join(
         raise UsageError("flobc.federate got both loss and evaluate; give only one.")
     # Without DDP, whose forward pass would wait for a rank that has fewer batches.
     measure = evaluate or partial(_measure_batch, unwrap(model), loss)
-    stepping.register_step_post_hook(lambda *_: exchange.count_step())
     examples = count_examples(training, "training")
-    exchange.begin(Loop(model, [stepping], examples, partial(_evaluate, measure, validation), tokenizer=tokenizer))
+    exchange.begin(
+        Loop(
+            model,
+            [stepping],
+            examples,
+            partial(_evaluate, measure, validation),
+            stages=Stages(stepping),
+            tokenizer=tokenizer,
+        )
+    )
 
 
 def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, float], int, int]:

@@ -47,4 +47,7 @@ def join(
         def on_step_end(self, *_: Any, **__: Any) -> None:
             exchange.count_step()
 
+        def on_train_end(self, *_: Any, **__: Any) -> None:
+            exchange.end_loop()
+
     trainer.add_callback(FederationCallback())

@@ -56,6 +56,12 @@ def _find_compiled_class() -> type:
     return type(torch.compile(Unused(), backend="eager"))
 
 
+def reshard(module: nn.Module) -> None:
+    """Drop the whole weights that FSDP2 keeps after a forward pass. It would use them instead of new ones."""
+    for layer in list_sharded(module):
+        layer.reshard()
+
+
 def gather(tensor: Any) -> Tensor:
     """Return the whole tensor on the CPU. If it is sharded, all ranks must call this."""
     part = tensor.detach()
@@ -125,13 +131,8 @@ class Weights:
         parts = name.split(".")
         return ".".join(part for end, part in enumerate(parts, 1) if ".".join(parts[:end]) not in self._wrapped)
 
-    def reshard(self) -> None:
-        """Drop the whole weights that FSDP2 keeps after a forward pass. It would use them instead of new ones."""
-        for layer in list_sharded(self._module):
-            layer.reshard()
-
     def _list(self) -> dict[str, Tensor]:
-        self.reshard()
+        reshard(self._module)
         state = self._module.state_dict(keep_vars=True)
         return {self._rename(name): tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
 

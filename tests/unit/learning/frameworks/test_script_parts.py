@@ -11,6 +11,7 @@ from torch import nn
 
 from flobc import UsageError
 from flobc.learning.frameworks.script.batches import count_examples, count_validation
+from flobc.learning.frameworks.script.optimizers import Stages
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.weights import Weights
 
@@ -62,3 +63,12 @@ def test_keras_counts_examples_and_neither_inputs_nor_batches(monkeypatch):
         assert (loop.examples, loop.evaluate()[1:]) == (7, (10, 10))
     with pytest.raises(UsageError, match="training=NUMBER"):
         join(exchange, model, training=Batches(), validation=Batches())
+
+
+@pytest.mark.parametrize(
+    ("steps", "counted"), [("aabbcc", "aabbcc"), ("bbabba", "aa"), ("abababa", "abaaa"), ("babcbc", "acc")]
+)
+def test_steps_of_a_later_stage_count_but_not_those_of_an_optimizer_that_takes_turns(steps, counted):
+    optimizers = {name: Mock() for name in "abc"}
+    stages = Stages(optimizers["a"])
+    assert "".join(name for name in steps if stages.note_step(optimizers[name])) == counted

@@ -1,0 +1,64 @@
+"""Say in one sentence what to do about all notices with the same cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from flobc.analysis.problem_notices import MAX_SHOWN, Notice, list_sentences
+from flobc.chain.annotations import Annotations
+
+_ADVICE = {
+    "harm": "Check the labels and preprocessing of {}, whose updates are left out as harmful.",
+    "fault": "Check the release and the task of {}, whose updates are faulty.",
+    "duplicate": "Find out who has the same data as {}, or who copies whom, because updates are identical.",
+    "too_long": "Check the scale of the data of {}, whose updates are left out as too long.",
+    "rule": "Check the data of {}, whose updates the aggregation rule leaves out.",
+    "too_few": "Fix the trainers that are rejected, because the updates of {} alone are too few for a step.",
+    "clipped": "Check the scale of the data of {}, whose updates are shortened.",
+    "stale": "Find a faster machine for {}, whose updates arrive late.",
+    "reweighted": "Check the data of {}, whose updates differ from the majority.",
+    "equal": "Check that equal weights are fair to {}, with far more examples than others.",
+    "claim": "Check the size of {} and agree on it, because such a large claim counts only in part.",
+    "trust": "Check the data of {}, whose updates get little weight.",
+    "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
+    "high_loss": "Check the learning rate, the data and the trainers, because the model does not learn.",
+    "masked_steps": "Check the data and the code at every site, because the chain refuses most sums of masked updates.",
+    "masking_keys": "Find the trainer or validator that keeps starting again, because it costs the chain its rounds.",
+    "misfit": "Check the codes, units and labels of {}, whose data the model does not fit.",
+    "misfit_and_lost_share": "Check the codes, units and labels of {}, whose data gets a poor fit and little weight.",
+    "long_first_update": "Check the units of {}, whose first update was far longer than the others.",
+    "stopped": "Start {} again, because the training continues without their data.",
+    "failed": "Read the log of {}, whose training failed.",
+    "budget_spent": "Expect no more updates from {}, whose privacy budget is spent.",
+    "finished": "Give all sites the same number of steps, because the script of {} has finished before the others.",
+    "deadline": "Check the machine and the connection of {}, whose updates missed a deadline.",
+    "unknown": "Check the machine and the connection of {}, whose updates do not arrive.",
+}
+"""What to do about each cause, in one sentence that fits one party or several."""
+
+
+@dataclass(frozen=True)
+class Advice:
+    """One ``sentence`` that says what to do about all notices with a ``cause``. Their texts are the ``evidence``."""
+
+    cause: str
+    sentence: str
+    evidence: Sequence[str]
+
+
+def list_advice(notices: Sequence[Notice], annotations: Annotations) -> list[Advice]:
+    """Return what to do about each cause of these notices."""
+    advice = []
+    for cause in dict.fromkeys(notice.cause for notice in notices):
+        group = [notice for notice in notices if notice.cause == cause]
+        names = _join_names(name for notice in group for name in notice.list_names(annotations))
+        advice.append(Advice(cause, _ADVICE[cause].format(names), list_sentences(group, annotations)))
+    return advice
+
+
+def _join_names(names: Iterable[str]) -> str:
+    listed = sorted(names)
+    if len(listed) > MAX_SHOWN:
+        listed[MAX_SHOWN:] = [f"{len(listed) - MAX_SHOWN} more"]
+    return " and ".join(filter(None, (", ".join(listed[:-1]), *listed[-1:])))

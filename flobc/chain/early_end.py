@@ -1,0 +1,30 @@
+"""Proves that a study's chain is complete before its last round, because its trainers' scripts have finished."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flobc.protocol.consensus.presence import is_finished
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.messages import Presence, get_record_type, read_record, verify_message
+
+
+def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> bool:
+    """Return whether the log's ``records`` show that too few trainers have steps left after this block (SYNC-27).
+
+    No block holds the last leave, so the trainers' signatures are the proof. Members and params must be those of the
+    genesis, as in a study.
+    """
+    chain = get_chain_id(genesis)
+    kind = bytes([get_record_type(Presence)])
+    newest = {
+        record.trainer: record
+        for record in (read_record(data) for data in records if data[:1] == kind)
+        if isinstance(record, Presence) and record.chain == chain and verify_message(record)
+    }
+    finished = sum(
+        is_finished(genesis.params, record.status) and record.height <= height
+        for key, record in newest.items()
+        if key in genesis.trainers
+    )
+    return finished > 0 and len(genesis.trainers) - finished < genesis.params.sync.min_updates
