@@ -315,11 +315,42 @@ def test_what_would_give_a_wrong_model_is_refused(before, each, sentence):
         run(task=write(before, each), rounds=2, steps=4, **ALONE)
 
 
+MEASURING = """
+average = torch.optim.swa_utils.AveragedModel(model)
+loss = options.pop("loss")
+options["evaluate"] = lambda batch: dict(
+    loss=loss({}(inputs), labels), accuracy=({}(inputs).argmax(1) == labels).float().mean()
+)
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "sentence"),
+    [
+        (MEASURING.format("average", "average"), "The loss .* does not depend on the chain's weights"),
+        (MEASURING.format("model", "average"), "The accuracy .* does not depend on the chain's weights"),
+        (
+            "rows = numpy.random.default_rng().permutation(32)[:16]\n"
+            "options.update(training=16, validation=[(inputs[rows], labels[rows])])",
+            "hold out different examples",
+        ),
+    ],
+    ids=["loss", "metric", "split"],
+)
+def test_false_metrics_are_refused_before_a_chain_exists(before, sentence, capsys):
+    with pytest.raises(UsageError, match=sentence):
+        run(task=write(before), directory="chain", **ALONE)
+    assert main(["ops", "genesis", "--task", write(before), "--dir", "chain"]) == 2
+    assert re.search(sentence, capsys.readouterr().err)
+    assert not Path("chain/genesis").exists()
+
+
 def test_a_random_constant_that_the_export_would_lack_is_named(caplog):
     before = "model.scale, model.order = random.random(), random.sample(range(9), 9); model.log = str(os.getpid())"
     run(task=write(f"{before}; model[1].phases, model[1].fixed = torch.rand(8), torch.ones(8)"), rounds=1, **ALONE)
     assert "these are random: scale, order, 1.phases. Keep" in caplog.text
     assert "different values" not in caplog.text
+    assert "32 validation examples of train.py at site 0 are also training examples" in caplog.text
 
 
 def test_a_constant_that_follows_from_a_sites_data_is_named_once(open_task, caplog):
@@ -429,10 +460,10 @@ model.fit(*data, callbacks=[keras.callbacks.LambdaCallback(on_train_batch_end=dr
     assert (noises[0] == noises[1]).tolist() == [False, False, False, True]
 
 
-def test_a_genesis_takes_two_starts_and_a_site_with_other_data_builds_its_first_model():
+def test_a_genesis_takes_three_starts_and_a_site_with_other_data_builds_its_first_model():
     name = write("model[1].fixed = torch.ones(8); print(file=open('starts', 'a'), flush=True)")
     assert main(["ops", "genesis", "--task", name, "--dir", "chain"]) == 0
-    assert Path("starts").read_text() == "\n" * 2
+    assert Path("starts").read_text() == "\n" * 3
     genesis = load_genesis(Path("chain"))
 
     task = get_task(name)

@@ -27,8 +27,8 @@ OPTIONS = "--trainers 3 --validators 1 --steps 4 --codec int16 --no-encryption -
 LAUNCHER = """
 while [ -e held ]; do sleep 0.1; done
 on_two_hosts="env GLOO_SOCKET_IFNAME=wire torchrun --nnodes 2 --master-addr 10.9.0.1"
-case $FLOBC_SCRIPT_ROLE-$FLOBC_SCRIPT_INDEX in
-trainer-0)
+case $FLOBC_SCRIPT_ROLE-$FLOBC_SCRIPT_INDEX-of-$FLOBC_SCRIPT_COUNT in
+trainer-0-of-3)
     ip netns exec {hosts[1]} $on_two_hosts --node-rank 1 "$1" /not/shared "${{@:3}}" &
     exec ip netns exec {hosts[0]} $on_two_hosts --node-rank 0 "$@";;
 trainer-*)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -53,7 +53,7 @@ def describe_overlap(splits: Splits) -> list[str]:
             sentences.append(
                 f"At least {count:,} nodes of {MASKS[name]} are also in train_mask, so {effect}; separate the masks."
             )
-        elif count := max(_count_shared(trained.places, keys.places), _count_copies(trained.contents, keys.contents)):
+        elif count := max(_count_shared(trained.places, keys.places), count_copies(trained.contents, keys.contents)):
             sentences.append(
                 f"{'All' if count == len(part) else f'At least {count:,} of the'} {len(part):,} {name} examples are "
                 f"also training examples, so {effect}; keep them out of the training data."
@@ -61,11 +61,11 @@ def describe_overlap(splits: Splits) -> list[str]:
     return sentences
 
 
-def _count_shared(trained: list[Hashable], held_out: list[Hashable]) -> int:
+def _count_shared(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> int:
     return sum(map(set(trained).__contains__, held_out))
 
 
-def _count_copies(trained: list[Hashable], held_out: list[Hashable]) -> int:
+def count_copies(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> int:
     """Return how many held-out examples equal a training example, or 0 if natural repeats explain them."""
     shared = _count_shared(trained, held_out)
     if not shared:
@@ -110,7 +110,7 @@ def _read_dataset(examples: DatasetExamples) -> _Keys:
     with restoring_defaults(), suppress(DataError):
         for row in np.argsort([index for _, index in located], kind="stable")[:_ITEMS]:  # the same end of each copy
             inputs, labels = examples.read(indices[row])
-            pieces = tuple(_iterate_bytes((inputs, labels)))
+            pieces = tuple(iterate_bytes((inputs, labels)))
             content = hash(pieces)
             if (mask := find_mask(inputs, labels, examples.part)) is None:
                 keys.contents.append(content)
@@ -129,14 +129,15 @@ def _name_place(dataset: Any, index: int) -> Hashable:
     return str(dataset.samples[index]) if is_listed else (id(dataset), index)
 
 
-def _iterate_bytes(value: Any) -> Iterator[bytes]:
+def iterate_bytes(value: Any) -> Iterator[bytes]:
+    """Yield the contents of all arrays, numbers and texts in an example."""
     if hasattr(value, "node_stores"):  # the order of a graph's attributes means nothing
         value = dict(sorted(value.to_dict().items(), key=lambda item: str(item[0])))
     if isinstance(value, Mapping):
         value = [each for name, each in value.items() if name not in MASKS.values()]
     if isinstance(value, list | tuple):
         for each in value:
-            yield from _iterate_bytes(each)
+            yield from iterate_bytes(each)
         return
     with suppress(TypeError, ValueError, RuntimeError):  # numpy cannot read a sparse tensor, for example
         array = np.asarray(value.detach().cpu() if hasattr(value, "detach") else value)

@@ -18,7 +18,9 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
+from flobc.learning.frameworks.script.copies import watching_copies
 from flobc.learning.frameworks.script.entry import end_rank, ending_on_error, is_launched, renew_generators
+from flobc.learning.frameworks.script.example_digests import digest_examples
 from flobc.learning.frameworks.script.export import Export
 from flobc.learning.frameworks.script.messages import (
     EXPORT,
@@ -62,6 +64,7 @@ class Loop:
         reset_optimizer: Forgets the moments of an optimizer that is not torch's.
         get_learning_rate: Returns the rate of such an optimizer.
         stages: For a loop without callbacks: decides which steps of optimizers count.
+        data: The training and the validation data, as the script has them.
         tokenizer: What prepares the inputs of a transformers model.
         warnings: Sentences for the node's user.
     """
@@ -73,6 +76,7 @@ class Loop:
     reset_optimizer: Callable[[], None] = lambda: None
     get_learning_rate: Callable[[], float] = lambda: 0
     stages: Stages | None = None
+    data: tuple[Any, Any] = (None, None)
     tokenizer: Any = None
     warnings: tuple[str, ...] = ()
 
@@ -163,6 +167,8 @@ class Exchange:
                 files=self._export.digest_files(),
                 constants=self._export.digest_constants(),
                 examples=loop.examples,
+                trained=digest_examples(loop.data[0]),
+                held_out=self._ranks.gather(digest_examples(loop.data[1])),
                 metric=self.metric,
                 warnings=loop.warnings,
             )
@@ -241,13 +247,14 @@ class Exchange:
             layer.training = is_training
 
     def _evaluate(self) -> Reply:
-        metrics, weight, examples = self._loop.evaluate()
+        with watching_copies(unwrap(self._loop.module)) as copies:
+            metrics, weight, examples = self._loop.evaluate()
         parts = [part for part in self._ranks.gather((name_metrics(metrics) if weight else {}, weight)) if part[1]]
         if not parts:
             raise UsageError("The script's validation data has no batch; check the data, and drop_last.")
         weights = [weight for _, weight in parts]
         means = {name: float(np.average([own[name] for own, _ in parts], weights=weights)) for name in parts[0][0]}
-        return Reply(figures=means, examples=min(examples, sum(weights)))
+        return Reply(figures=means, examples=min(examples, sum(weights)), has_run_copy=bool(copies))
 
     def _save(self, request: Request) -> Reply:
         if self._ranks.is_first:

@@ -25,7 +25,7 @@ def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> 
         raise UsageError("FLoBC needs Keras's torch backend; set KERAS_BACKEND=torch.")
     if isinstance(validation, Iterator):
         raise UsageError("flobc.federate reads the validation data many times; give it arrays or a dataset.")
-    return _FederationCallback(exchange, _count_training(training), validation)
+    return _FederationCallback(exchange, training, validation)
 
 
 def _has_batches(data: Any) -> bool:
@@ -50,10 +50,11 @@ def _count_validation(inputs: Any) -> int:
 
 
 class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
-    def __init__(self, exchange: Exchange, examples: int, validation: Any) -> None:
+    def __init__(self, exchange: Exchange, training: Any, validation: Any) -> None:
         super().__init__()
         self._exchange = exchange
-        self._examples = examples
+        self._training = training
+        self._examples = _count_training(training)
         self._validation = validation
         self._validated = 0
         self._batches = 0
@@ -66,7 +67,15 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
             raise UsageError("With ema_overwrite_frequency, the optimizer would undo the chain's model; leave it out.")
         _renew_seeds(self.model)
         self._exchange.begin(
-            Loop(wrap_keras(self.model), [], self._examples, self._evaluate, self._reset_optimizer, self._get_rate)
+            Loop(
+                wrap_keras(self.model),
+                [],
+                self._examples,
+                self._evaluate,
+                self._reset_optimizer,
+                self._get_rate,
+                data=(self._training, self._validation),
+            )
         )
 
     def on_train_end(self, logs: Any = None) -> None:

@@ -44,6 +44,8 @@ class Description(Message):
         files: Those of ``ModelInfo``.
         constants: The digest of each number or array that the model holds, but its export would lack.
         examples: The number of training examples.
+        trained: Digests of the first training examples.
+        held_out: Digests of the first validation examples of each rank.
         metric: The metric that the script names, if any.
         warnings: Sentences for the node's user.
     """
@@ -53,6 +55,8 @@ class Description(Message):
     files: tuple[tuple[str, bytes], ...]
     constants: dict[str, str]
     examples: int
+    trained: list[str]
+    held_out: list[list[str]]
     metric: ChainMetric | None
     warnings: tuple[str, ...]
 
@@ -72,10 +76,11 @@ class Reply(Message):
     """The end of a request.
 
     An evaluation has ``figures``, with ``loss``, and the number of its ``examples``. A training has the mean
-    ``learning_rate`` of its steps.
+    ``learning_rate`` of its steps. ``has_run_copy`` says whether an evaluation has called a copy of the model.
     """
 
     learning_rate: float = 0
+    has_run_copy: bool = False
     figures: dict[str, float] = {}
     examples: int = 0
 

@@ -19,8 +19,10 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
@@ -32,12 +34,19 @@ from flobc.learning.frameworks.pytorch.device import list_device_variables
 from flobc.learning.frameworks.script.entry import Seeding
 from flobc.learning.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
 from flobc.learning.frameworks.script.process import LoopFinishedError, ScriptEndedError, ScriptProcess
-from flobc.learning.task_api.capabilities import REHEARSAL_MOVE, Suggestions
+from flobc.learning.frameworks.script.rehearsal import (
+    describe_overlap,
+    move_weights,
+    validate_evaluation,
+    validate_split,
+)
+from flobc.learning.task_api.capabilities import Suggestions
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
 from flobc.learning.user_code.importing import collect
+from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
 
@@ -69,6 +78,7 @@ class _Node:
     index: int
     lock: threading.RLock = field(default_factory=threading.RLock)
     process: ScriptProcess | None = None
+    description: Description | None = None
     examples: int = 0
     newest_round: int = 0
     steps: int = 0
@@ -194,11 +204,11 @@ class ScriptTask:
         return self._by_parameter
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
-        """Export a model with moved weights, and warn of random constants that no file holds. **Raises** UsageError."""
+        """Try the export, the validation and the split of the data. Warn of random constants. **Raises** UsageError."""
         first = self._read_first()
-        noise = REHEARSAL_MOVE * np.random.default_rng(0).random(len(first), np.float32)
         with tempfile.TemporaryDirectory() as folder:
-            self.save_folder(np.where(first == 0, noise, first * (1 + noise)), model, Path(folder))
+            self.save_folder(move_weights(first, self._describe()), model, Path(folder))
+        validate_evaluation(self.name, self._describe(), first, partial(self._evaluate, self._get_node(*self._own)))
         ours = self._describe().constants
         if ours and (names := _list_differences(ours, self._seed_by_parameter()[0].constants)):
             logger.warning(
@@ -206,6 +216,31 @@ class ScriptTask:
                 "random: %s. Keep them in the state dict with register_buffer.",
                 *(self.name, ", ".join(names[:4])),
             )
+        self._compare_roles()
+
+    def _compare_roles(self) -> None:
+        """Start the trainer and the validator of each site that this process has. **Raises** UsageError."""
+        if self._has_all_nodes:
+            nodes = [self._get_node(role, index) for index in range(self._count) for role in _ROLES]
+            with ThreadPoolExecutor(available_cores()) as pool:
+                described = list(pool.map(self._describe_node, nodes))
+        else:
+            self.stop_processes()  # a device may have no room for a second model
+            own, index = self._own
+            nodes = [self._get_node(role, index) for role in _ROLES]
+            described = [self._describe() if node.role == own else self._describe_node(node) for node in nodes]
+            self.stop_processes()
+        for node, trainer, validator in zip(nodes[::2], described[::2], described[1::2], strict=True):
+            name = f"{self.name} at site {node.index}"
+            validate_split(name, trainer, validator)
+            if sentence := describe_overlap(name, trainer):
+                self._warn_once(sentence)
+
+    def _describe_node(self, node: _Node) -> Description:
+        with node.lock:
+            self._open(node)
+        assert node.description is not None
+        return node.description
 
     def get_chain_metric(self) -> ChainMetric | None:
         """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""
@@ -375,12 +410,7 @@ class ScriptTask:
             return node.evaluated[1]
 
     def _describe(self) -> Description:
-        if self._description is None:
-            node = self._get_node(*self._own)
-            with node.lock:
-                self._open(node)
-        assert self._description is not None
-        return self._description
+        return self._description or self._describe_node(self._get_node(*self._own))
 
     def _find_node(self, examples: Examples) -> _Node:
         row = np.asarray(examples.features).ravel().tolist()
@@ -421,6 +451,7 @@ class ScriptTask:
         node.steps = 0
         process = node.process = self._launch(node, "common")
         description = process.wait_for(Description)
+        node.description = description
         node.examples = description.examples
         for sentence in description.warnings:
             self._warn_once(sentence)

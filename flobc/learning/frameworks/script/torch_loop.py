@@ -49,6 +49,7 @@ def join(
             examples,
             partial(_evaluate, measure, validation),
             stages=Stages(stepping),
+            data=(training, validation),
             tokenizer=tokenizer,
         )
     )

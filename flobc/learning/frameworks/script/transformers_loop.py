@@ -41,7 +41,15 @@ def join(
         def on_train_begin(self, *_: Any, **__: Any) -> None:
             optimizers = [trainer.optimizer]
             exchange.begin(
-                Loop(trainer.model_wrapped, optimizers, examples, evaluate, tokenizer=preprocessor, warnings=warnings)
+                Loop(
+                    trainer.model_wrapped,
+                    optimizers,
+                    examples,
+                    evaluate,
+                    data=(trainer.train_dataset, held_out),
+                    tokenizer=preprocessor,
+                    warnings=warnings,
+                )
             )
 
         def on_step_end(self, *_: Any, **__: Any) -> None:

@@ -8,9 +8,11 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
+from torch.utils.data import DataLoader, Subset, SubsetRandomSampler, TensorDataset
 
 from flobc import UsageError
 from flobc.learning.frameworks.script.batches import count_examples, count_validation
+from flobc.learning.frameworks.script.example_digests import digest_examples
 from flobc.learning.frameworks.script.optimizers import Stages
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.weights import Weights
@@ -72,3 +74,26 @@ def test_steps_of_a_later_stage_count_but_not_those_of_an_optimizer_that_takes_t
     optimizers = {name: Mock() for name in "abc"}
     stages = Stages(optimizers["a"])
     assert "".join(name for name in steps if stages.note_step(optimizers[name])) == counted
+
+
+def test_examples_have_the_same_digests_in_any_container():
+    inputs, labels = torch.randn(6, 3), torch.arange(6)
+    dataset = TensorDataset(inputs, labels)
+    expected = digest_examples(inputs)[2:4]
+    assert len(set(expected)) == 2
+    for data in (
+        [{"labels": labels[2:4], "pixels": inputs[2:4]}],
+        (inputs[2:4].numpy(), labels[2:4].numpy()),
+        DataLoader(Subset(dataset, [2, 3]), shuffle=True),
+        DataLoader(dataset, sampler=SubsetRandomSampler([3, 2])),
+    ):
+        assert digest_examples(data) == expected
+
+
+def test_a_random_transform_is_not_taken_for_another_split():
+    class Noisy(TensorDataset):
+        def __getitem__(self, index):
+            return np.random.default_rng().random(3)
+
+    first, again, other = (digest_examples(Subset(Noisy(torch.ones(3)), rows)) for rows in ([0, 1], [0, 1], [0, 2]))
+    assert first == again != other
