@@ -82,8 +82,8 @@ _SMALL = {
 }
 _MASKED_STALLS = {
     "masked_steps": "the sum of the masked updates raised the loss, changed nothing or could not be unmasked. Unless "
-    "the model has stopped improving, a trainer sends garbage or --learning-rate is too high. With secure aggregation, "
-    "the chain cannot tell which trainer it is.",
+    "the model has stopped improving, a trainer sends garbage or the learning rate is too high. With secure "
+    "aggregation, the chain cannot tell which trainer it is.",
     "masking_keys": "a trainer or validator that the round needed had started again, with a new masking key. The "
     "validators' logs name such a trainer, and its own log says why it stops.",
 }
@@ -338,7 +338,7 @@ def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
         return []
     sentences = (
         f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, and validators "
-        "do not find the model clearly better than a constant answer. Check whether --learning-rate is too high, and "
+        "do not find the model clearly better than a constant answer. Check whether the learning rate is too high, and "
         "whether the inputs can predict the labels. Otherwise, some trainers may be hiding harm from the scores."
     )
     return [Notice("backstop", "regression", (), sentences)]
@@ -354,9 +354,9 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
         return []
     sentences = (
         f"The model does not learn: in the last {WINDOW} rounds, the validators' loss went from {losses[0]:.4f} to "
-        f"{losses[-1]:.4f}, and was never clearly below that of an untrained model. Check --learning-rate, whether the "
-        "inputs can predict the labels, and whether the model overfits. Otherwise, some trainers may be hiding harm "
-        "from the scores."
+        f"{losses[-1]:.4f}, and was never clearly below that of an untrained model. Check the learning rate, whether "
+        "the inputs can predict the labels, and whether the model overfits. Otherwise, some trainers may be hiding "
+        "harm from the scores."
     )
     return [Notice("no_progress", "high_loss", (), sentences)]
 

@@ -45,6 +45,7 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
 from flobc.host.process_memory import keep_freed_memory, release_freed_memory
+from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import describe_settings, is_same_run, resolve, resolve_stored
@@ -159,14 +160,15 @@ def list_warnings(result: RunResult) -> list[str]:
             *list_sentences(result.list_notices(), Annotations(result.names, sites=result.site_nodes)),
             *result.advice,
         ]
+    rate = "learning rate in the script" if has_capability(result.prepared.task, ProcessTask) else "--learning-rate"
     if not get_protection(result.state.params).validators_read_updates:
         return [
             "The model took no step, because each sum of masked updates made it worse or could not be unmasked. Try a "
-            "lower --learning-rate. If a trainer sends garbage, the chain cannot tell which one it is."
+            f"lower {rate}. If a trainer sends garbage, the chain cannot tell which one it is."
         ]
     return [
         "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
-        "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
+        f"{rate}. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
         "use --scoring alone:metric=accuracy."
     ]
 

@@ -17,12 +17,19 @@ from flobc.errors import ParameterError, UsageError
 from flobc.learning.data.task_uri import ENCODING
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import get_chain_metric
-from flobc.learning.task_api.capabilities import DataDependentTask, LoopDeclaringTask, RehearsingTask, has_capability
+from flobc.learning.task_api.capabilities import (
+    DataDependentTask,
+    LoopDeclaringTask,
+    ProcessTask,
+    RehearsingTask,
+    has_capability,
+)
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec
 from flobc.learning.task_api.task import DataSource, Task, Vector
 from flobc.learning.task_api.train_settings import (
+    OWN_OPTIMIZER,
     TrainSettings,
     decode_train_settings,
     encode_train_settings,
@@ -105,7 +112,8 @@ def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
     if training.steps == 1 and not params.privacy.noise:
         logger.warning(
             "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
-            "some of them. For private data, use more steps, or --dp-epsilon (`flobc docs leakage`)."
+            "some of them. For private data, use more steps%s (`flobc docs leakage`).",
+            "" if training.optimizer == OWN_OPTIMIZER else ", or --dp-epsilon",
         )
 
 
@@ -205,7 +213,7 @@ def build_genesis(
     validate_metric(genesis.metric)
     _warn_of_small_samples(params, len(genesis.trainers))
     if not params.privacy.noise:
-        _warn_of_embeddings(task.model_info().embeddings)
+        _warn_of_embeddings(task)
     if settings.preset in WARNINGS:
         logger.warning("%s", WARNINGS[settings.preset])
     return genesis, initial
@@ -232,13 +240,14 @@ def _import_task(name: str, source: DataSource) -> Task:
     return task
 
 
-def _warn_of_embeddings(names: Sequence[str]) -> None:
-    if names:
+def _warn_of_embeddings(task: Task) -> None:
+    if names := task.model_info().embeddings:
+        advice = "(--tune lora, or requires_grad_(False) in a task), or use --dp-epsilon"
         logger.warning(
             "The public models reveal which words or ids occur in the training data, because embeddings are trained "
-            "(%s). For private data, freeze them (--tune lora, or requires_grad_(False) in a task), or use "
-            "--dp-epsilon (`flobc docs leakage`).",
+            "(%s). For private data, freeze them %s (`flobc docs leakage`).",
             ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
+            "with requires_grad_(False)" if has_capability(task, ProcessTask) else advice,
         )
 
 

@@ -105,6 +105,9 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     subprocess.run([*launcher, SCRIPTS / "classifier.py", library], check=True)
     result = run(task=f"script:{SCRIPTS}/classifier.py {library}", rounds=3, steps=4, directory="run", **ALONE)
     assert main(["model", "export", "run", "--out", "model"]) == main(["verify", "model"]) == 0
+    card = Path("model/README.md").read_text()
+    assert ("export lacks" in card) == ("lacks the Lightning format" in card) == (library == "lightning")
+    assert "moving average" not in card
 
     with safe_open("alone.safetensors", "np") as alone:
         for tensor, start, stop in result.prepared.task.model_info().layout:
@@ -343,6 +346,25 @@ def test_false_metrics_are_refused_before_a_chain_exists(before, sentence, capsy
     assert main(["ops", "genesis", "--task", write(before), "--dir", "chain"]) == 2
     assert re.search(sentence, capsys.readouterr().err)
     assert not Path("chain/genesis").exists()
+
+
+def test_an_export_says_that_it_lacks_the_moving_average(open_task, caplog):
+    task, _, first = open_task(write("import copy; average = copy.deepcopy(model)"))
+    task.save_folder(first, build_model_spec(task.model_info(), 64), Path("model"))
+    assert "moving average" in caplog.text
+    assert "moving average" in Path("model/README.md").read_text()
+
+
+@pytest.mark.parametrize(
+    "before", ["assert 'RANK' not in os.environ, 'init_process_group'", "torch.distributed.init_process_group('gloo')"]
+)
+def test_only_a_script_that_fails_without_ranks_gets_them(before, python, open_task, monkeypatch, caplog):
+    Path("python").write_text(f'#!/bin/sh\nexec {shlex.join(python)} "$@"')
+    Path("python").chmod(0o700)
+    monkeypatch.setattr("sys.executable", os.path.abspath("python"))
+    monkeypatch.delenv("FLOBC_LAUNCHER")
+    open_task(write(before))
+    assert ("with RANK=0" in caplog.text) == ("gloo" in before)
 
 
 def test_a_random_constant_that_the_export_would_lack_is_named(caplog):

@@ -272,7 +272,7 @@ def test_a_script_runs_in_a_study_as_each_site_chooses(federation, names):
     weight = load_file(folder / study / "model" / "model.safetensors")["weight"]
     assert weight[1, 0] - weight[0, 0] > 2
     wait_until(lambda: not any((folder / name / "studies" / study).exists() for name in names))
-    expected = {("north", "trainer"): "None 7", ("north", "validator"): "1 None", ("south", "trainer"): "2 None"}
+    expected = {("north", "trainer"): "None 7", ("north", "validator"): "None None", ("south", "trainer"): "2 None"}
     for (name, role), hardware in expected.items():
         assert (
             name not in names or f"hardware {hardware}" in (folder / name / "logs" / study / f"{role}.log").read_text()

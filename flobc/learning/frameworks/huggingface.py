@@ -205,7 +205,8 @@ def tokenize(
         tokenizer: A transformers tokenizer, or a name or folder for ``AutoTokenizer.from_pretrained``.
         texts: N strings, or N chats: lists of messages, or the objects of a chat file (`flobc docs chats`). Chats get
             the tokenizer's template, only their answers are labels, and they are padded to the longest one.
-        labels: One for each text. By default the tokens are also the labels, as language models require.
+        labels: One for each text. By default the tokens are also the labels, as language models require. Each text
+            then gets the end token if there is room, so that the model learns to stop.
         max_length: The length of each example, in tokens.
 
     **Shapes**: the features ``input_ids`` and ``attention_mask`` are (N, ``max_length``), and so are default labels.
@@ -229,12 +230,18 @@ def tokenize(
         return encoded_chats.examples
     if tokenizer.pad_token is None:
         tokenizer.pad_token = tokenizer.eos_token
-    encoded = tokenizer(list(texts), truncation=True, padding="max_length", max_length=max_length)
-    tokens = np.array(encoded["input_ids"])
-    mask = np.array(encoded["attention_mask"])
-    full = [text for text, row in zip(texts, mask, strict=True) if row.all()]
+    rows = tokenizer(list(texts), truncation=True, max_length=max_length)["input_ids"]
+    full = [text for text, row in zip(texts, rows, strict=True) if len(row) == max_length]
     longer = tokenizer(full, truncation=True, max_length=max_length + 1)["input_ids"] if full else []
     if cut := sum(len(each) > max_length for each in longer):
-        logger.warning("%d of %d texts are cut after %d tokens; raise max_length.", cut, len(tokens), max_length)
+        logger.warning("%d of %d texts are cut after %d tokens; raise max_length.", cut, len(rows), max_length)
+    if labels is None and (end := tokenizer.eos_token_id) is not None:  # a text that is cut has not ended
+        rows = [row if row[-1:] == [end] else [*row, end][:max_length] for row in rows]
+    with quietly():
+        encoded = tokenizer.pad(
+            {"input_ids": rows}, padding="max_length", max_length=max_length, return_attention_mask=True
+        )
+    tokens = np.array(encoded["input_ids"])
+    mask = np.array(encoded["attention_mask"])
     wanted = np.where(mask == 1, tokens, IGNORED) if labels is None else np.asarray(labels)
     return Examples({"input_ids": tokens, "attention_mask": mask}, wanted)

@@ -112,6 +112,11 @@ class ModelFactory:
             module = wrap_keras(module)
         self._is_large = has_large_base(module)
         for layer in module.modules():
+            if type(layer).__name__ == "Linear8bitLt":  # its state dict has tensors that are no parameters or buffers
+                raise UsageError(
+                    f"The model of {self._name} has a base of 8 bits (load_in_8bit), which a task cannot train; use "
+                    "load_in_4bit, or 16 bits."
+                )
             # On some CPUs, bitsandbytes would repack its frozen weights in the first evaluation, for inference only.
             if hasattr(layer, "support_avx512bf16_for_cpu"):
                 cast(Any, layer).support_avx512bf16_for_cpu = False

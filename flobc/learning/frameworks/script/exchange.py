@@ -160,6 +160,7 @@ class Exchange:
         self._weights.store(self._folder / VECTOR, is_trained=False)
         info = self._weights.info
         self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate)
+        self._gaps = self._export.list_gaps()  # now, because the check of an export loads a copy
         self._serve(
             Description(
                 tensors=info.tensors,
@@ -184,10 +185,12 @@ class Exchange:
         self._rates.append(max(rates, default=self._loop.get_learning_rate()))
         if len(self._rates) < self._training.steps:
             return
+        if self._unchecked and self._training.action == "train":  # a loop may begin its average after a step
+            self._gaps = self._export.list_gaps()
         while self._unchecked:
             validate_no_copy(self._unchecked.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
-        self._serve(Reply(learning_rate=float(np.mean(self._rates))))
+        self._serve(Reply(learning_rate=float(np.mean(self._rates)), gaps=self._gaps))
 
     def _claim_folder(self) -> None:
         try:
@@ -261,7 +264,7 @@ class Exchange:
             (self._folder / EXPORT).mkdir()
         save = self._export.save_file if request.action == "save_file" else self._export.save_folder
         save(self._folder / EXPORT)
-        return Reply()
+        return Reply(gaps=self._gaps)
 
 
 def _identify_weights(module: nn.Module) -> set[int]:

@@ -62,9 +62,9 @@ _SAME_CLOCK = (
     "RandomSampler(data, num_samples=N) (`flobc docs scripts one-clock`)"
 )
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
-_NEEDS_RANKS = re.compile(rb"init_process_group|init_device_mesh")
+_NEEDS_RANKS = re.compile(r"\b(RANK|LOCAL_RANK|WORLD_SIZE|MASTER_ADDR|MASTER_PORT)\b|process group has not been init")
 _ONE_RANK = {"RANK": "0", "LOCAL_RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "localhost", "MASTER_PORT": "0"}
-"""With these, a script that was written for torchrun also runs without it, for example to export a model."""
+"""With these, a script that has failed for lack of torchrun runs without it, for example to export a model."""
 
 
 @dataclass(eq=False)
@@ -105,6 +105,7 @@ class ScriptTask:
             raise UsageError(f"{script} does not call flobc.federate; add this before its loop (`flobc docs scripts`).")
         self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
         self._source = DataSource()
+        self._needs_ranks = False
         self._count = 1
         self._has_all_nodes = False
         self._nodes: dict[tuple[str, int], _Node] = {}
@@ -199,8 +200,9 @@ class ScriptTask:
     def _seed_by_parameter(self) -> tuple[Description, Vector]:
         if self._by_parameter is None:
             self.stop_processes()  # a device may have no room for a second model
-            with closing(self._launch(_Node(*self._own), "by_parameter")) as process:
-                self._by_parameter = process.wait_for(Description), process.read_vector()
+            process, description = self._start(_Node(*self._own), "by_parameter")
+            with closing(process):
+                self._by_parameter = description, process.read_vector()
         return self._by_parameter
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
@@ -395,8 +397,11 @@ class ScriptTask:
     def _save(self, request: Request, vector: Vector, model: ModelSpec, take: Callable[[Path], Any]) -> Any:
         if name := _find_difference(build_model_spec(self.model_info(), model.chunk_size).tensors, model.tensors):
             raise UsageError(f"The tensor {name} of {self.name} differs from the chain's; use the chain's model.")
-        with self._asking(self._get_node(*self._own), request, vector) as (process, _):
+        with self._asking(self._get_node(*self._own), request, vector) as (process, reply):
             try:
+                if reply.gaps:  # the model card continues this file
+                    with (process.folder / EXPORT / "README.md").open("a", encoding="utf-8") as card:
+                        print("\n## What this export lacks", *reply.gaps, sep="\n\n", file=card)
                 return take(process.folder / EXPORT)
             finally:
                 shutil.rmtree(process.folder / EXPORT)
@@ -440,6 +445,8 @@ class ScriptTask:
                 process = self._open(node)
                 reply = process.ask(request, vector)
             node.problem = ""
+            for sentence in reply.gaps:
+                self._warn_once(sentence)
             yield process, reply
 
     def _open(self, node: _Node) -> ScriptProcess:
@@ -449,8 +456,7 @@ class ScriptTask:
         if node not in list(self._nodes.values()):  # this call was waiting when the task was closed
             raise DataError(f"{self._name_node(node)} was stopped.")
         node.steps = 0
-        process = node.process = self._launch(node, "common")
-        description = process.wait_for(Description)
+        process, description = self._start(node, "common")
         node.description = description
         node.examples = description.examples
         for sentence in description.warnings:
@@ -489,6 +495,17 @@ class ScriptTask:
             self._warned.add(sentence)
             logger.warning("%s", sentence)
 
+    def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:
+        process = node.process = self._launch(node, seeding)
+        try:
+            return process, process.wait_for(Description)
+        except ScriptEndedError as error:
+            if self._launcher or self._needs_ranks or not _NEEDS_RANKS.search(str(error)):
+                raise
+            logger.warning("%s It starts again with RANK=0 and WORLD_SIZE=1; for more, set FLOBC_LAUNCHER.", error)
+        self._needs_ranks = True
+        return self._start(node, seeding)
+
     def _launch(self, node: _Node, seeding: Seeding) -> ScriptProcess:
         values = {
             "data": str((self._source.directory or Path()).absolute()),
@@ -508,7 +525,7 @@ class ScriptTask:
         environment = {
             "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
             "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator
-            **(_ONE_RANK if not launcher and _NEEDS_RANKS.search(self._code) else {}),
+            **(_ONE_RANK if self._needs_ranks else {}),
             # A node's own variables hold passwords, and trackers of experiments upload all variables.
             **{name: value for name, value in os.environ.items() if not name.startswith("FLOBC_")},
             **{f"FLOBC_SCRIPT_{name.upper()}": value for name, value in values.items()},

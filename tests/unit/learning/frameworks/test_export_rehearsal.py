@@ -108,3 +108,8 @@ def test_a_rehearsal_that_fails_warns_unless_data_is_missing(has_data, tmp_path,
         task.rehearse_export(build_model_spec(task.model_info(), 64), None)
     levels = [each.levelname for each in caplog.records if "cannot be rehearsed" in each.message]
     assert levels == ["WARNING" if has_data else "INFO"]
+
+
+def test_invalid_base_of_8_bits():
+    with pytest.raises(UsageError, match="load_in_8bit"):
+        build_task(lambda: type("Linear8bitLt", (nn.Linear,), {})(8, 2)).model_info()

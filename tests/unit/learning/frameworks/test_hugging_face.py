@@ -110,7 +110,11 @@ def test_only_adapters_travel(folder, tmp_path):
 def test_a_language_model_learns_its_texts(folder):
     texts = ["good film", "bad plot scene"] * 20
     examples = tokenize(folder, texts, max_length=4)
-    assert examples.labels.tolist()[:2] == [[2, 6, -100, -100], [4, 7, 8, -100]]
+    assert examples.labels.tolist()[:2] == [[2, 6, 1, -100], [4, 7, 8, 1]]
+    assert tokenize(folder, ["good [EOS]", "bad plot scene film"], max_length=3).labels.tolist() == [
+        [2, 1, -100],
+        [4, 7, 8],
+    ]
     task = build_hugging_face_task("texts", folder, lambda source: None, kind="CausalLM", settings=SETTINGS)
     start = task.initial_vector(0)
     trained = task.train(start, examples, SETTINGS, 1).vector
