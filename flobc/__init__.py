@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from flobc.learning.frameworks.pytorch.personalized_task import PersonalizedTask
     from flobc.learning.frameworks.pytorch.running_statistics import freeze_statistics
     from flobc.learning.frameworks.pytorch.task import TorchTask
+    from flobc.learning.frameworks.script.common_values import common_classes, common_statistics
     from flobc.learning.frameworks.script.federate import federate
     from flobc.learning.privacy.secret_seed import get_public_seed
     from flobc.learning.task_api.capabilities import (
@@ -122,6 +123,8 @@ __all__ = [
     "build_hugging_face_task",
     "check_rule",
     "collect_examples",
+    "common_classes",
+    "common_statistics",
     "federate",
     "freeze_statistics",
     "get_data_directory",

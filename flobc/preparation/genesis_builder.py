@@ -24,9 +24,10 @@ from flobc.learning.task_api.capabilities import (
     RehearsingTask,
     has_capability,
 )
+from flobc.learning.task_api.model_constants import describe_disagreement, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
-from flobc.learning.task_api.model_spec import build_layout, build_model_spec
+from flobc.learning.task_api.model_spec import build_layout, build_model_spec, list_without_constants
 from flobc.learning.task_api.task import DataSource, Task, Vector
 from flobc.learning.task_api.train_settings import (
     OWN_OPTIMIZER,
@@ -286,8 +287,13 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
 
     **Raises** UsageError that names the first different tensor.
     """
-    ours = build_model_spec(task.model_info(), genesis.model.chunk_size).tensors
-    theirs = genesis.model.tensors
+    info = task.model_info()
+    agreed = list_model_constants(genesis.model)
+    is_script = has_capability(task, ProcessTask)
+    if sentence := describe_disagreement(f"Here, {task.name}", dict(info.constants), agreed, is_script=is_script):
+        raise UsageError(sentence)
+    ours = list_without_constants(build_model_spec(info, genesis.model.chunk_size))
+    theirs = list_without_constants(genesis.model)
     if ours == theirs:
         return
     for mine, other in zip(ours, theirs, strict=False):

@@ -15,6 +15,7 @@ from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.run_directory import is_run_directory
 from flobc.learning.data.task_uri import format_encoding
 from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
+from flobc.learning.task_api.model_spec import list_without_constants
 from flobc.learning.task_api.task import Splits, Task, compute_tensor_digest
 from flobc.protocol.genesis import ModelSpec
 
@@ -39,7 +40,7 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
         return None
     encoding: dict[str, Any] = stored["encoding"]
     contents = format_encoding(encoding)
-    frozen = [tensor.digest for tensor in model.tensors if tensor.kind == "frozen"]
+    frozen = [tensor.digest for tensor in list_without_constants(model) if tensor.kind == "frozen"]
     return encoding if frozen == [compute_tensor_digest("uint8", (len(contents),), contents)] else None
 
 

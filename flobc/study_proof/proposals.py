@@ -30,7 +30,7 @@ from flobc.study_proof.records import BoardRecord, Proposal, decode_body, verify
 
 SCHEMA = "schema.json"
 """The name under which a study's task finds its schema."""
-_SOURCE = re.compile(r"([\w-]{1,100}/){0,8}[\w-]{1,100}\.py", re.ASCII)
+_SOURCE = re.compile(r"([\w-]{1,100}/){0,8}[\w-]{1,100}\.(py|common\.json)", re.ASCII)
 _ANY_VALIDATORS = tuple(sorted(Identity.from_seed(bytes([index]) * 32).public_key for index in range(2)))
 _MAX_TASK_CHARACTERS = 4096
 """Enough for a name with hundreds of dropped columns. The limit bounds the time to parse it."""

@@ -22,7 +22,9 @@ from flobc.cli.main import main
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.user_code.task_code import validate_same_code
 from flobc.ops.local.free_ports import find_free_port
+from flobc.preparation.genesis_builder import validate_same_model
 from tests.support.waiting import wait_until
 from tests.support.warm_python import warm_python
 
@@ -375,10 +377,58 @@ def test_a_random_constant_that_the_export_would_lack_is_named(caplog):
     assert "32 validation examples of train.py at site 0 are also training examples" in caplog.text
 
 
-def test_a_constant_that_follows_from_a_sites_data_is_named_once(open_task, caplog):
-    task, splits, first = open_task(write("model.mean = inputs.mean(0)"), sites=3)
+def test_a_whole_number_that_follows_from_a_sites_data_is_named_once(open_task, caplog):
+    task, splits, first = open_task(write("model.size = len(inputs)"), sites=3)
     task.evaluate(first, splits.validation)
-    assert caplog.text.count("have different values in mean, which") == 1
+    assert caplog.text.count("have different values in size, which") == 1
+
+
+@pytest.mark.parametrize(
+    ("before", "sentence"),
+    [
+        (
+            "model.register_buffer('saved', inputs.mean(0)); model.plain = float(inputs.std())\n"
+            "model.register_buffer('unsaved', inputs.std(0), persistent=False)",
+            "other values in saved, plain, unsaved than .*common_statistics",
+        ),
+        (
+            "options['training'] = data = torch.utils.data.TensorDataset(inputs)\n"
+            "data.class_to_idx = {'dog': 0} if index else {'cat': 0, 'dog': 1}",
+            "the class 'dog'; add flobc.common_classes",
+        ),
+        ("import types; options['tokenizer'] = types.SimpleNamespace(get_vocab=lambda: {'a': index})", "vocabulary"),
+    ],
+    ids=["statistics", "classes", "tokenizer"],
+)
+def test_sites_that_disagree_are_refused_in_a_run_and_as_services(before, sentence):
+    """CHAIN-19"""
+    with pytest.raises(UsageError, match=sentence):
+        run(task=write(before), directory="chain")
+    assert main(["ops", "genesis", "--task", write(before), "--dir", "chain"]) == 0
+    with closing_task(task := get_task(write(before))):
+        task.load_partitions(DataSource(), 2)
+        task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
+        with pytest.raises(UsageError, match=sentence):
+            validate_same_model(task, load_genesis(Path("chain")))
+
+
+def test_common_values_are_pooled_certified_and_exported_and_a_moving_buffer_may_differ():
+    """CHAIN-30"""
+    before = """
+mean, std = flobc.common_statistics("dose", torch.full([len(inputs)], 10.0 * index))
+classes = flobc.common_classes("kinds", ["ab"[index]])
+model.register_buffer("scale", torch.tensor([mean, std, len(classes)]))
+model.register_buffer("moving", inputs.mean())
+"""
+    genesis = run(task=write(before, "model.moving += 1"), rounds=1, directory="run").prepared.genesis
+    assert main(["model", "export", "run", "--out", "model"]) == main(["verify", "model"]) == 0
+    with safe_open("model/model.safetensors", "np") as exported:
+        assert exported.get_tensor("scale") == pytest.approx([6, 4.9, 2])
+    common = Path("train.common.json")
+    assert common.read_text() == Path("model", common).read_text()
+    common.write_text("{}")
+    with pytest.raises(UsageError, match="differ from the chain's"):
+        validate_same_code(genesis.task, genesis.code)
 
 
 def test_a_site_with_another_tokenizer_is_refused(open_task):

@@ -235,6 +235,7 @@ inputs = torch.randn(int(pathlib.Path(sys.argv[1]).read_text()), 4)
 pathlib.Path("checkpoint").touch()
 print("hardware", os.environ.get("WORLD_SIZE"), os.environ.get("CUDA_VISIBLE_DEVICES"))
 model, loss, labels = torch.nn.Linear(4, 2), torch.nn.CrossEntropyLoss(), (inputs[:, 0] > 0).long()
+model.register_buffer("mean", flobc.common_statistics("inputs", inputs)[0])
 if "RANK" in os.environ:
     torch.distributed.init_process_group("gloo")
     model = torch.nn.parallel.DistributedDataParallel(model)

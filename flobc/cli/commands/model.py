@@ -48,6 +48,7 @@ from flobc.learning.task_api.capabilities import (
     PartitionedTask,
     has_capability,
 )
+from flobc.learning.task_api.model_files import CONSTANT_PREFIX
 from flobc.learning.task_api.task import DataSource, Splits, Task
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.model_export.card import NO_TEST_SET
@@ -204,7 +205,7 @@ def load_task_and_data(
         why = str(error)
     if named:
         raise UsageError(why)
-    if any(tensor.kind == "frozen" for tensor in genesis.model.tensors):
+    if any(tensor.kind == "frozen" and not tensor.name.startswith(CONSTANT_PREFIX) for tensor in genesis.model.tensors):
         console.warn(
             f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
         )

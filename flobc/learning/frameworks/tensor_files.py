@@ -21,7 +21,7 @@ from safetensors import SafetensorError, safe_open
 
 from flobc.errors import DataError
 from flobc.learning.data.task_uri import ENCODING
-from flobc.learning.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX, list_model_files
+from flobc.learning.task_api.model_files import ADAPTER_CONFIG, DIGEST_PREFIXES, list_model_files
 from flobc.learning.task_api.task import Vector, compute_tensor_digest
 from flobc.protocol.genesis import ModelSpec, place_tensors
 
@@ -91,7 +91,7 @@ def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorRepo
     if (folder / "config.json").exists() and not has_base:  # transformers would take the folder for the base
         raise DataError("the file 'config.json' has no certified weights of a base model beside it")
     used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
-    absent = tuple(name for name in used if name not in anywhere and not name.startswith(FILE_PREFIX))
+    absent = tuple(name for name in used if name not in anywhere and not name.startswith(DIGEST_PREFIXES))
     return TensorReport(checked, tuple(sorted(by_value)), absent)
 
 

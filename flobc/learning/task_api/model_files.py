@@ -14,6 +14,9 @@ from flobc.errors import DataError
 from flobc.protocol.genesis import ModelSpec
 
 FILE_PREFIX = "file:"
+CONSTANT_PREFIX = "constant:"
+DIGEST_PREFIXES = (FILE_PREFIX, CONSTANT_PREFIX)
+"""A genesis has only a digest under such a name, and no tensor of a state dict."""
 ADAPTER_CONFIG = "adapter_config.json"
 _BASE = "base_model_name_or_path"
 _ABOUT_ORIGIN = ("peft_version", "transformers_version", "is_local", "local_files_only")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flobc.learning.task_api.model_files import FILE_PREFIX
+from flobc.learning.task_api.model_files import CONSTANT_PREFIX, FILE_PREFIX
 from flobc.learning.task_api.task import ModelInfo, TensorInfo
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.codecs.signs import SignCodec
@@ -19,8 +19,17 @@ def _build_tensor(tensor: TensorInfo) -> TensorSpec:
 
 def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
     """Return the model spec for the genesis; ``chunk_size`` is the number of coordinates in a chunk."""
-    files = (TensorSpec(FILE_PREFIX + name, (0,), "uint8", "frozen", digest) for name, digest in info.files)
-    return ModelSpec((*map(_build_tensor, info.tensors), *files), info.size, chunk_size)
+    digests = (
+        TensorSpec(prefix + name, (0,), "uint8", "frozen", digest)
+        for prefix, named in ((FILE_PREFIX, info.files), (CONSTANT_PREFIX, info.constants))
+        for name, digest in named
+    )
+    return ModelSpec((*map(_build_tensor, info.tensors), *digests), info.size, chunk_size)
+
+
+def list_without_constants(model: ModelSpec) -> list[TensorSpec]:
+    """Return the entries that all parties must have alike. A party may lack a constant, or have further ones."""
+    return [tensor for tensor in model.tensors if not tensor.name.startswith(CONSTANT_PREFIX)]
 
 
 def build_layout(spec: ModelSpec) -> Layout:

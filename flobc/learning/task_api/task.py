@@ -94,6 +94,7 @@ class ModelInfo:
             model. A new chain takes it instead of that of the task's ``default_settings``.
         files: The name and digest of each file of an exported folder that the chain certifies, such as a tokenizer.
         has_own_optimizer: Whether the model or its library brings the optimizer. A new chain then states ``own``.
+        constants: The name and a digest of 32 bytes of each further value that all parties must share.
 
     Examples:
         >>> from flobc import ModelInfo, TensorInfo
@@ -107,6 +108,7 @@ class ModelInfo:
     learning_rate: float | None = None
     files: tuple[tuple[str, bytes], ...] = ()
     has_own_optimizer: bool = False
+    constants: tuple[tuple[str, bytes], ...] = ()
 
     @cached_property
     def size(self) -> int:

@@ -35,7 +35,7 @@ from flobc.learning.frameworks.pytorch.model_probe import ModelTraits
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import IGNORED, OBJECTIVES
 from flobc.learning.frameworks.pytorch.placement import find_device
-from flobc.learning.task_api.model_files import ADAPTER_CONFIG, FILE_PREFIX
+from flobc.learning.task_api.model_files import ADAPTER_CONFIG, DIGEST_PREFIXES
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, Indices, Splits, Vector
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.own_data import DataTask, add_encoding
@@ -281,7 +281,7 @@ def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
     module = load_files(peft.AutoPeftModelForCausalLM, str(folder), **options)
     state = module.state_dict()
     for tensor in tensors:
-        is_of_base = tensor.kind == "frozen" and tensor.name != ENCODING and not tensor.name.startswith(FILE_PREFIX)
+        is_of_base = tensor.kind == "frozen" and tensor.name != ENCODING and not tensor.name.startswith(DIGEST_PREFIXES)
         if is_of_base and (tensor.name not in state or compute_digest(state[tensor.name]) != tensor.digest):
             raise UsageError(f"The base model {base} differs from the chain's in {tensor.name}; {advice}")
     return module

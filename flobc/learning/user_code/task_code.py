@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import re
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 from flobc.errors import DataError, UsageError
@@ -33,6 +34,8 @@ from flobc.learning.user_code.task_names import (
 logger = logging.getLogger(__name__)
 
 PROJECT = "pyproject.toml"
+COMMON_SUFFIX = ".common.json"
+"""The file with the classes and statistics that all sites of a script use. It is a part of the code."""
 _TORCH_IMPORT = re.compile(
     rb"(?m)^ *(from|import) (torch|transformers|lightning|timm)|\b(TorchTask|build_hugging_face_task|federate)\("
 )
@@ -50,7 +53,10 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
     if name in (*shipped_names(), DATA):
         return None
     if name == SCRIPT:
-        return find_code(split_script_name(rest)[0], directory)
+        script = split_script_name(rest)[0]
+        code = find_code(script, directory)
+        common = (directory / script).with_suffix(COMMON_SUFFIX)
+        return replace(code, files=(*code.files, common)) if code and common.is_file() else code
     if name == FLOWER:
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
     return find_code(name, directory) if colon or name.endswith(".py") else None

@@ -43,7 +43,7 @@ from flobc.learning.frameworks.pytorch.model_factory import (
 from flobc.learning.frameworks.pytorch.output_comparison import CHECK_SEED, Behaviour, Run, move_weights, observe
 from flobc.learning.frameworks.pytorch.placement import find_device, get_local, place_module
 from flobc.learning.frameworks.tensor_files import compare_tensors
-from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file, find_other_file
+from flobc.learning.task_api.model_files import DIGEST_PREFIXES, describe_other_file, find_other_file
 from flobc.learning.task_api.task import Examples, ModelInfo, Vector
 from flobc.protocol.genesis import ModelSpec, place_tensors
 
@@ -62,7 +62,7 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
     **Raises** UsageError if a tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
     """
     tensors = {name: tensor for name, tensor in module.state_dict(keep_vars=True).items() if isinstance(tensor, Tensor)}
-    for tensor in (each for each in spec.tensors if not each.name.startswith(FILE_PREFIX)):
+    for tensor in (each for each in spec.tensors if not each.name.startswith(DIGEST_PREFIXES)):
         if tensor.name not in tensors:
             raise UsageError(f"This model lacks the tensor {tensor.name} of the chain's model; use the chain's model.")
         if tensor.kind == "frozen" and compute_digest(tensors[tensor.name]) != tensor.digest:

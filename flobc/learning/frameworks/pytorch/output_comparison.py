@@ -16,6 +16,7 @@ from torch import Tensor, nn
 from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest, view_as_floats
 from flobc.learning.task_api.capabilities import REHEARSAL_MOVE
+from flobc.learning.task_api.model_constants import digest_numbers
 
 CHECK_SEED = 0xC4EC
 """Any seed but that of the chain's modules, so that a check notices tensors that a builder or loader draws."""
@@ -59,6 +60,35 @@ def list_constants(module: nn.Module) -> dict[str, object]:
         if key not in ("training", "_buffers")
         for name, value in _list_constants(f"{path}.{key}".lstrip("."), attribute, known)
     }
+
+
+def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str, bytes]:
+    """Return ``ModelInfo.constants`` for the buffers and arrays outside the state dict, and perhaps for floats."""
+    known = set(map(id, module.state_dict(keep_vars=True).values()))
+    digests = {}
+    for path, layer in module.named_modules():
+        # Their values follow from a configuration or from weights, in ways that change between versions.
+        if type(layer).__module__.startswith(("transformers.", "peft.", "bitsandbytes.", "torchmetrics.")):
+            continue
+        attributes = {} if type(layer).__module__.startswith("flobc.") else vars(layer)
+        for key, value in (*attributes.items(), *layer.named_buffers(recurse=False)):
+            # Pruning and spectral_norm derive a weight from KEY_orig. Lightning's example is only for its summary.
+            is_left_out = id(value) in known or hasattr(layer, f"{key}_orig") or key.endswith("example_input_array")
+            if not is_left_out and (array := _as_array(value, with_floats)) is not None:
+                digests[f"{path}.{key}".lstrip(".")] = digest_numbers(array)
+    return digests
+
+
+def _as_array(value: Any, with_floats: bool) -> npt.NDArray[Any] | None:
+    if isinstance(value, Tensor):
+        if value.requires_grad or value.is_meta or value.is_quantized or value.layout != torch.strided:
+            return None
+        real = view_as_floats(value)
+        return real.to("cpu", torch.float64 if real.is_floating_point() else torch.int64, copy=True).numpy()
+    if isinstance(value, np.ndarray):
+        return value if value.dtype.kind in "biuf" else None
+    items = value if isinstance(value, list | tuple) and value else [value]
+    return np.array(items) if with_floats and all(isinstance(each, float | np.floating) for each in items) else None
 
 
 def observe(module: nn.Module, run: Run) -> Behaviour:

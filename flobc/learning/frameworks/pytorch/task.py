@@ -81,6 +81,7 @@ from flobc.learning.frameworks.pytorch.objective_checks import (
     validate_outputs,
 )
 from flobc.learning.frameworks.pytorch.objectives import Measure, Objective
+from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
 from flobc.learning.frameworks.pytorch.per_sample_gradients import PerSampleGradients
 from flobc.learning.frameworks.pytorch.placement import find_device, place_module
 from flobc.learning.frameworks.pytorch.predictions import DECLARE, Predictions, read_outcomes, read_predictions
@@ -269,6 +270,7 @@ class TorchTask:
                 moving = self._find_moving(required=candidates and self._is_described) if tried else frozenset()
                 module = self._factory.build(seed=0) if moving else module  # the trial may have changed shared tensors
                 info = replace(describe_module(module, moving), files=self._build_exporter().digest_files(module))
+                info = replace(info, constants=tuple(digest_unsaved(module).items()))
                 if (loop := self._build_library_loop()) is not None:
                     with own_randomness(0):
                         rate = loop.find_learning_rate(self._build_placed())

@@ -18,10 +18,14 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
+from flobc.learning.frameworks.pytorch.huggingface_files import is_of_transformers
+from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
+from flobc.learning.frameworks.script.common_values import missing
 from flobc.learning.frameworks.script.copies import watching_copies
 from flobc.learning.frameworks.script.entry import end_rank, ending_on_error, is_launched, renew_generators
 from flobc.learning.frameworks.script.example_digests import digest_examples
 from flobc.learning.frameworks.script.export import Export
+from flobc.learning.frameworks.script.label_maps import read_classes
 from flobc.learning.frameworks.script.messages import (
     EXPORT,
     VECTOR,
@@ -40,6 +44,7 @@ from flobc.learning.frameworks.script.overwrites import (
 )
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.weights import Weights, reshard, unwrap
+from flobc.learning.task_api.model_constants import VOCABULARY, digest_classes, digest_text
 from flobc.protocol.chain_metric import ChainMetric
 
 OWN_RANKS = (
@@ -167,6 +172,8 @@ class Exchange:
                 embeddings=info.embeddings,
                 files=self._export.digest_files(),
                 constants=self._export.digest_constants(),
+                shared={} if missing.list_names() else self._digest_shared(loop),
+                missing=missing,
                 examples=loop.examples,
                 trained=digest_examples(loop.data[0]),
                 held_out=self._ranks.gather(digest_examples(loop.data[1])),
@@ -191,6 +198,13 @@ class Exchange:
             validate_no_copy(self._unchecked.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
         self._serve(Reply(learning_rate=float(np.mean(self._rates)), gaps=self._gaps))
+
+    def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
+        module = unwrap(loop.module)
+        digests = digest_classes(read_classes(*loop.data) or read_classes(getattr(module, "config", None)))
+        if hasattr(loop.tokenizer, "get_vocab") and not is_of_transformers(module):  # that has its files compared
+            digests[VOCABULARY] = digest_text(repr(sorted(loop.tokenizer.get_vocab().items())))
+        return digests | self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
 
     def _claim_folder(self) -> None:
         try:

@@ -52,7 +52,8 @@ def federate(
         evaluate: Replaces ``loss``. It gets a validation batch, and returns its mean loss, or several means by name,
             with ``loss``. Add ``examples`` if their number is not the length of the batch's first tensor.
         metric: The metric of the validation that blocks state. The default is the accuracy, if there is one.
-        tokenizer: The tokenizer or processor that belongs to the export of a transformers model.
+        tokenizer: The tokenizer or processor that belongs to the export of a transformers model. For any model,
+            all sites must have the same vocabulary.
 
     Returns:
         For Keras, a callback that ``fit`` must get. Otherwise None.

@@ -11,6 +11,7 @@ from typing import Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict
 
+from flobc.learning.frameworks.script.common_values import CommonValues
 from flobc.learning.task_api.task import TensorInfo
 from flobc.protocol.chain_metric import ChainMetric
 
@@ -43,6 +44,8 @@ class Description(Message):
         embeddings: Those of ``ModelInfo``.
         files: Those of ``ModelInfo``.
         constants: The digest of each number or array that the model holds, but its export would lack.
+        shared: The digests of the classes, constants and buffers that other sites may have to share.
+        missing: This site's summaries of the common values that their file lacks.
         examples: The number of training examples.
         trained: Digests of the first training examples.
         held_out: Digests of the first validation examples of each rank.
@@ -54,6 +57,8 @@ class Description(Message):
     embeddings: tuple[str, ...]
     files: tuple[tuple[str, bytes], ...]
     constants: dict[str, str]
+    shared: dict[str, bytes]
+    missing: CommonValues
     examples: int
     trained: list[str]
     held_out: list[list[str]]

@@ -31,6 +31,7 @@ import numpy as np
 
 from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.learning.frameworks.pytorch.device import list_device_variables
+from flobc.learning.frameworks.script.common_values import add_pooled
 from flobc.learning.frameworks.script.entry import Seeding
 from flobc.learning.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
 from flobc.learning.frameworks.script.process import LoopFinishedError, ScriptEndedError, ScriptProcess
@@ -41,11 +42,13 @@ from flobc.learning.frameworks.script.rehearsal import (
     validate_split,
 )
 from flobc.learning.task_api.capabilities import Suggestions
+from flobc.learning.task_api.model_constants import describe_disagreement
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
-from flobc.learning.task_api.model_spec import build_model_spec
+from flobc.learning.task_api.model_spec import build_model_spec, list_without_constants
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
-from flobc.learning.user_code.importing import collect
+from flobc.learning.user_code.importing import collect, read_source
+from flobc.learning.user_code.task_code import COMMON_SUFFIX
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
@@ -99,6 +102,7 @@ class ScriptTask:
             raise UsageError(f"There is no script {script.absolute()}; check the path.")
         self.name = script.name
         self._script = script.absolute()
+        self._common = self._script.with_suffix(COMMON_SUFFIX)
         self._arguments = arguments
         self._code = b"\n".join(collect(self._script.parent, [self._script]).read_files().values())
         if not re.search(rb"\bfederate\b", self._code):  # it would train to its end before FLoBC noticed
@@ -108,6 +112,8 @@ class ScriptTask:
         self._needs_ranks = False
         self._count = 1
         self._has_all_nodes = False
+        self._is_one_node = False
+        self._info: ModelInfo | None = None
         self._nodes: dict[tuple[str, int], _Node] = {}
         self._own = ("validator", 0)
         self._description: Description | None = None
@@ -151,7 +157,7 @@ class ScriptTask:
         self.stop_processes()
         self._source = source
         self._count = partitions
-        self._description = self._by_parameter = None
+        self._description = self._by_parameter = self._info = None
         numbers = range(partitions)
         train, validation = (Examples(np.array([(role, n) for n in numbers]), np.array(numbers)) for role in (0, 1))
         return Splits(train, validation, validation)
@@ -159,6 +165,7 @@ class ScriptTask:
     def assign_node(self, role: str, index: int, launcher: str) -> None:
         """Let the script of this node describe the model too, so that the process starts no other."""
         self._own = (role, index % self._count)
+        self._is_one_node = True
         self._launcher = launcher
 
     def assign_all_nodes(self) -> None:
@@ -180,14 +187,32 @@ class ScriptTask:
 
     def model_info(self) -> ModelInfo:
         """Return the tensors that the script has when its loop begins. **Raises** DataError if it stops before."""
-        description = self._describe()
-        return ModelInfo(description.tensors, description.embeddings, files=description.files)
+        if self._info is None:
+            its = self._describe()
+            files = its.files
+            if self._common.exists():
+                files += ((self._common.name, hashlib.sha256(read_source(self._common)).digest()),)
+            # A node compares only the constants that the chain's maker has listed.
+            moving = () if self._is_one_node else self._find_moving(its)
+            constants = tuple(item for item in its.shared.items() if item[0] not in moving)
+            self._info = ModelInfo(its.tensors, its.embeddings, files=files, constants=constants)
+        return self._info
+
+    def _find_moving(self, its: Description) -> list[str]:
+        """Return the buffers that a step changes, such as a codebook. The chain's values may replace a site's own."""
+        places = {each.name: slice(*ends) for each, *ends in ModelInfo(its.tensors).layout if each.name in its.shared}
+        if not places:
+            return []
+        first = self._read_first()
+        trained = self._train_reference(self._get_node(*self._own), first, 1)
+        return [name for name, place in places.items() if not np.array_equal(first[place], trained[place])]
 
     def initial_vector(self, seed: int) -> Vector:
         """Return the weights with which the script begins its loop. **Shapes**: (D,).
 
         Unless this process has all nodes, sites with other data must be able to compute the same weights.
         """
+        self.model_info()  # first, because it may add common values
         if self._has_all_nodes:
             return self._read_first().copy()
         return self._seed_by_parameter()[1].copy()
@@ -391,11 +416,14 @@ class ScriptTask:
         """Write the model in the format of its library."""
         request = Request(action="save_folder")
         self._save(request, vector, model, lambda out: shutil.copytree(out, directory, dirs_exist_ok=True))
+        if self._common.exists():
+            (directory / self._common.name).write_bytes(read_source(self._common))
         if (name := find_other_file(directory, model)) is not None:
             raise UsageError(describe_other_file(name))
 
     def _save(self, request: Request, vector: Vector, model: ModelSpec, take: Callable[[Path], Any]) -> Any:
-        if name := _find_difference(build_model_spec(self.model_info(), model.chunk_size).tensors, model.tensors):
+        ours = build_model_spec(self.model_info(), model.chunk_size)
+        if name := _find_difference(list_without_constants(ours), list_without_constants(model)):
             raise UsageError(f"The tensor {name} of {self.name} differs from the chain's; use the chain's model.")
         with self._asking(self._get_node(*self._own), request, vector) as (process, reply):
             try:
@@ -415,7 +443,32 @@ class ScriptTask:
             return node.evaluated[1]
 
     def _describe(self) -> Description:
-        return self._description or self._describe_node(self._get_node(*self._own))
+        its = self._description or self._describe_node(self._get_node(*self._own))
+        if its.missing.list_names() and not self._is_one_node:
+            self._write_common(its)
+            its = self._describe_node(self._get_node(*self._own))
+        self._require_common(its)
+        return its
+
+    def _write_common(self, own: Description) -> None:
+        """Pool the classes and statistics of all sites that this process has. All scripts must then start again."""
+        self.stop_processes()
+        self._description = None
+        summaries = [own.missing]
+        for index in range(1, self._count):
+            process, its = self._start(_Node("validator", index), "common")
+            process.close()
+            summaries.append(its.missing)
+        add_pooled(self._common, summaries)
+        logger.warning(
+            "%s now has %s, computed from the data here. The file is a part of the script's code and of its exports, "
+            "so check it before you share them; delete it to compute it again.",
+            *(self._common, ", ".join(own.missing.list_names())),
+        )
+
+    def _require_common(self, its: Description) -> None:
+        if names := its.missing.list_names():
+            raise UsageError(f"{self._common.name} lacks {names[0]}; let {self.name} use the same names at all sites.")
 
     def _find_node(self, examples: Examples) -> _Node:
         row = np.asarray(examples.features).ravel().tolist()
@@ -434,7 +487,7 @@ class ScriptTask:
     @contextmanager
     def _asking(self, node: _Node, request: Request, vector: Vector) -> Iterator[tuple[ScriptProcess, Reply]]:
         """Context manager: yield a script with its reply. No other thread uses the script meanwhile."""
-        self.model_info().require_vector(vector)
+        ModelInfo(self._describe().tensors).require_vector(vector)
         with node.lock:
             process = self._open(node)
             try:
@@ -457,26 +510,32 @@ class ScriptTask:
             raise DataError(f"{self._name_node(node)} was stopped.")
         node.steps = 0
         process, description = self._start(node, "common")
-        node.description = description
         node.examples = description.examples
         for sentence in description.warnings:
             self._warn_once(sentence)
         if self._description is None:
             self._first = process.read_vector()
             self._description = description
-        try:
-            self._compare(node, description, self._description)
-        except UsageError:
-            process.close()
-            raise
+        else:
+            try:
+                self._compare(node, description, self._description)
+            except UsageError:
+                process.close()
+                raise
+        node.description = description
         return process
 
     def _compare(self, node: _Node, its: Description, first: Description) -> None:
         """Check that a node's script has built the model of the first script. **Raises** UsageError."""
+        self._require_common(its)
+        # A checkpoint may have changed a script's values since its first start, which was compared.
+        agreed = dict(self._info.constants) if self._info and node.description is None else {}
+        if sentence := describe_disagreement(self._name_node(node), its.shared, agreed, is_script=True):
+            raise UsageError(sentence)
         if name := _find_difference(its.tensors, first.tensors):
             raise UsageError(
                 f"The tensor {name} in {self._name_node(node)} has another shape, type or frozen value than in the "
-                "chain's model; build the same model for all data."
+                "chain's model; build the same model for all data, with flobc.common_classes or common_statistics."
             )
         if names := _list_differences(dict(its.files), dict(first.files)):
             raise UsageError(
@@ -486,8 +545,8 @@ class ScriptTask:
         if names := _list_differences(its.constants, first.constants):
             self._warn_once(
                 f"The copies of {self.name} have different values in {', '.join(names[:4])}, which no export holds. If "
-                "the outputs depend on them, each site computes another model; keep them in the state dict with "
-                "register_buffer."
+                "the outputs depend on them, each site computes another model; take such values from "
+                "flobc.common_statistics."
             )
 
     def _warn_once(self, sentence: str) -> None:

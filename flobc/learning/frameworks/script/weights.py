@@ -21,6 +21,7 @@ from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.model_factory import compute_digest, list_embeddings, view_as_floats
 from flobc.learning.frameworks.pytorch.placement import get_local, is_distributed, list_sharded
 from flobc.learning.frameworks.script.ranks import Ranks
+from flobc.learning.task_api.model_constants import digest_numbers
 from flobc.learning.task_api.task import ModelInfo, TensorInfo
 from flobc.protocol.genesis import TensorKind
 
@@ -126,6 +127,16 @@ class Weights:
         if not any(each.kind == "train" for each in tensors.values()):
             raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
         return ModelInfo(tuple(tensors.values()), tuple(map(self._rename, list_embeddings(self._module))))
+
+    def digest_buffers(self) -> dict[str, bytes]:
+        """Return a digest of each exchanged buffer but running statistics. Call this before the first ``load``."""
+        state = self._list()
+        names = (each.name for each in self.info.tensors if each.kind == "buffer")
+        return {
+            name: digest_numbers(gather(state[name]).to(torch.float64, copy=True).numpy())
+            for name in names
+            if not name.endswith("running_mean")
+        }
 
     def _rename(self, name: str) -> str:
         parts = name.split(".")

@@ -1,6 +1,7 @@
 """A model that an export would not reproduce is named before the first round. A frozen base exists once."""
 
 import random
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -113,3 +114,13 @@ def test_a_rehearsal_that_fails_warns_unless_data_is_missing(has_data, tmp_path,
 def test_invalid_base_of_8_bits():
     with pytest.raises(UsageError, match="load_in_8bit"):
         build_task(lambda: type("Linear8bitLt", (nn.Linear,), {})(8, 2)).model_info()
+
+
+def test_a_constant_outside_the_state_dict_has_a_digest():
+    """CHAIN-19"""
+
+    def describe(scale):
+        keep = partial(nn.Module.register_buffer, name="scale", tensor=torch.full([8], scale), persistent=False)
+        return build_model_spec(build_task(lambda: Scaled(keep)).model_info(), 64)
+
+    assert describe(2.0) == describe(2.0000002) != describe(2.01)

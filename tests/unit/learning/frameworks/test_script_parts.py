@@ -2,6 +2,7 @@
 
 import math
 from importlib import import_module
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import numpy as np
@@ -10,9 +11,10 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, Subset, SubsetRandomSampler, TensorDataset
 
-from flobc import UsageError
+from flobc import UsageError, common_classes
 from flobc.learning.frameworks.script.batches import count_examples, count_validation
 from flobc.learning.frameworks.script.example_digests import digest_examples
+from flobc.learning.frameworks.script.label_maps import read_classes
 from flobc.learning.frameworks.script.optimizers import Stages
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.weights import Weights
@@ -97,3 +99,17 @@ def test_a_random_transform_is_not_taken_for_another_split():
 
     first, again, other = (digest_examples(Subset(Noisy(torch.ones(3)), rows)) for rows in ([0, 1], [0, 1], [0, 2]))
     assert first == again != other
+
+
+def test_folders_get_the_common_numbers_and_an_unknown_class_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr("__main__.__file__", str(tmp_path / "train.py"), raising=False)
+    (tmp_path / "train.common.json").write_text('{"classes": {"pets": ["cat", "dog", "eel"]}}')
+    train, held_out = (SimpleNamespace(class_to_idx={name: 0}, samples=[("file", 0)]) for name in ("eel", "dog"))
+    with pytest.raises(UsageError, match="the class 'dog'"):
+        read_classes(Subset(train, [0]), held_out)
+
+    common_classes("pets", train, held_out)
+    assert (train.samples, held_out.targets) == ([("file", 2)], [1])
+    assert read_classes(train, held_out) == {"cat": 0, "dog": 1, "eel": 2}
+    with pytest.raises(UsageError, match="'fox' is not among the pets"):
+        common_classes("pets", np.array(["cat", "fox"]))

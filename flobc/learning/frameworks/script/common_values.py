@@ -1,0 +1,196 @@
+"""Classes and statistics that are the same at all sites. They are in a file beside the script (ADR 85).
+
+**Theory of operation.** A script takes each value from the file. If the file lacks it, the script continues with its
+own value and reports a summary. The maker of a chain pools the summaries of the data that it has, writes the file, and
+starts the scripts again. The file is then a part of the hashed code, so a site only reads it and releases nothing.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+from pydantic import BaseModel, ConfigDict, FiniteFloat, ValidationError
+
+from flobc.errors import DataError, UsageError
+from flobc.learning.user_code.task_code import COMMON_SUFFIX
+
+_FEWEST_VALUES = 10
+"""The statistics of fewer values come close to revealing single ones."""
+_DIGITS = 3
+"""The digits of a deviation that are kept, and the same places of its mean. More do not help a training."""
+
+Array = npt.NDArray[np.float64]
+
+
+class Statistics(BaseModel):
+    """The mean and the standard deviation of each column. Only a site's summary has the ``count`` of its values."""
+
+    mean: list[FiniteFloat]
+    std: list[FiniteFloat]
+    count: list[int] = []
+
+
+class CommonValues(BaseModel):
+    """The contents of the file, or a site's summaries of what the file lacks."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    classes: dict[str, list[str | int]] = {}
+    statistics: dict[str, Statistics] = {}
+
+    def list_names(self) -> list[str]:
+        """Return the names of all values."""
+        return [*self.classes, *self.statistics]
+
+
+missing = CommonValues()
+"""What this process has asked for in vain."""
+
+
+def common_classes(name: str, *data: Any) -> list[Any]:
+    """Return the classes of all sites, in the order of their numbers. Call this in a script before ``federate``.
+
+    Args:
+        name: Their name in the file ``SCRIPT.common.json`` (`flobc docs scripts sites-must-agree`).
+        *data: This site's labels, each of shape (N,), as texts or whole numbers. Or datasets such as the
+            ``ImageFolder`` of torchvision or timm, whose examples then get the common numbers.
+
+    **Raises** DataError if a label is not among the common classes, or if the file is damaged.
+
+    Examples:
+        >>> from flobc import common_classes
+        >>> common_classes("animals", ["dog", "cat", "dog"])
+        ['cat', 'dog']
+    """
+    sources = [getattr(each, "reader", each) for each in data]
+    own = {label for source in sources for label in _list_labels(source)}
+    path = _find_file()
+    classes = read_common(path).classes.get(name)
+    if classes is None:
+        classes = missing.classes[name] = _sort(own.union(missing.classes.get(name, ())))
+    if unknown := _sort(own.difference(classes)):
+        raise DataError(
+            f"The class {unknown[0]!r} is not among the {name} in {path.name}; add it there for a new chain."
+        )
+    for source in sources:
+        if hasattr(source, "class_to_idx"):
+            _renumber(source, classes)
+    return list(classes)
+
+
+def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
+    """Return a mean and a standard deviation that all sites share. Call this in a script before ``federate``.
+
+    Args:
+        name: Their name in the file ``SCRIPT.common.json`` (`flobc docs scripts sites-must-agree`).
+        values: This site's training values, of shape (N, ...). NaN counts as missing.
+
+    Returns:
+        Two arrays of shape (...), or tensors for a tensor. A constant column has the deviation 1.
+
+    **Raises** DataError if the file has another number of columns, or is damaged.
+
+    Examples:
+        >>> from flobc import common_statistics
+        >>> common_statistics("age", [[30.0], [50.0]])
+        (array([40.]), array([10.]))
+    """
+    is_tensor = hasattr(values, "new_tensor")
+    array = np.asarray(values.detach().cpu().double() if is_tensor else values)
+    shape = array.shape[1:]
+    path = _find_file()
+    found = read_common(path).statistics.get(name) or missing.statistics.get(name)
+    if found is None:
+        found = missing.statistics[name] = _summarize(array.reshape(len(array), -1).astype(float))
+    if not len(found.mean) == len(found.std) == math.prod(shape):
+        raise DataError(f"{name} has {math.prod(shape)} columns here, but not in {path.name}; use the same columns.")
+    dtype = array.dtype if array.dtype.kind == "f" else float
+    mean = np.array(found.mean, dtype).reshape(shape)
+    std = np.array([each or 1 for each in found.std], dtype).reshape(shape)
+    if not is_tensor:
+        return mean, std
+    like = values if values.is_floating_point() else values.float()
+    return like.new_tensor(mean), like.new_tensor(std)
+
+
+def read_common(path: Path) -> CommonValues:
+    """Return the values in a file, or none if there is no file. **Raises** DataError."""
+    try:
+        return CommonValues.model_validate_json(path.read_bytes()) if path.exists() else CommonValues()
+    except ValidationError as error:
+        raise DataError(f"{path} is damaged ({error.errors()[0]['msg']}); correct or delete it.") from error
+
+
+def add_pooled(path: Path, sites: Sequence[CommonValues]) -> None:
+    """Add the pooled summaries of these sites to a file. **Raises** UsageError."""
+    common = read_common(path)
+    for name in sorted({name for site in sites for name in site.classes}):
+        common.classes[name] = _sort({label for site in sites for label in site.classes.get(name, ())})
+    for name in sorted({name for site in sites for name in site.statistics}):
+        common.statistics[name] = _pool(name, [site.statistics[name] for site in sites if name in site.statistics])
+    partial = path.with_suffix(".part")
+    try:
+        partial.write_text(common.model_dump_json(indent=1, exclude_defaults=True) + "\n", encoding="utf-8")
+        partial.replace(path)
+    except OSError as error:
+        raise UsageError(
+            f"{path} cannot be written ({error.strerror}); create it with flobc run, and ship it with the script."
+        ) from error
+
+
+def _find_file() -> Path:
+    return Path(getattr(sys.modules["__main__"], "__file__", "script")).with_suffix(COMMON_SUFFIX)
+
+
+def _sort(labels: set[Any]) -> list[Any]:
+    return sorted(labels, key=lambda label: (isinstance(label, str), label))
+
+
+def _list_labels(source: Any) -> list[Any]:
+    if hasattr(source, "class_to_idx") and hasattr(source, "samples"):
+        return list(source.class_to_idx)
+    labels = []
+    for item in source:
+        label = item.item() if getattr(item, "ndim", None) == 0 else item
+        if not isinstance(label, str | int):
+            raise DataError(
+                f"flobc.common_classes got a {type(label).__name__} as a label; give it texts, whole numbers, or an "
+                "ImageFolder before it is split."
+            )
+        labels.append(label)
+    return labels
+
+
+def _renumber(folder: Any, classes: Sequence[Any]) -> None:
+    numbers = {label: number for number, label in enumerate(classes)}
+    new = {old: numbers[label] for label, old in folder.class_to_idx.items()}
+    folder.samples[:] = [(file, new[old]) for file, old in folder.samples]  # in place, because imgs is the same list
+    folder.targets = [number for _, number in folder.samples]
+    folder.classes = list(classes)
+    folder.class_to_idx = numbers
+
+
+def _summarize(columns: Array) -> Statistics:
+    known = np.ma.masked_invalid(columns)
+    mean, std = (each.filled(0).tolist() for each in (known.mean(0), known.std(0)))
+    return Statistics(mean=mean, std=std, count=known.count(0).tolist())
+
+
+def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
+    if len({len(site.count) for site in sites}) > 1:
+        raise DataError(f"The sites have different numbers of columns in {name}; use the same columns.")
+    counts = np.array([site.count for site in sites])
+    if counts.sum(0).min() < _FEWEST_VALUES:
+        raise DataError(f"A column of {name} has fewer than {_FEWEST_VALUES} values; use more examples.")
+    means = np.array([site.mean for site in sites])
+    mean = np.average(means, 0, counts)
+    std = np.sqrt(np.average(np.square([site.std for site in sites]) + (means - mean) ** 2, 0, counts))
+    std[std <= np.finfo(np.float32).eps * np.abs(mean)] = 1  # a constant column, apart from rounding
+    places = [_DIGITS - 1 - math.floor(math.log10(each)) for each in std]
+    return Statistics(mean=list(map(round, mean.tolist(), places)), std=list(map(round, std.tolist(), places)))

@@ -1,0 +1,79 @@
+"""Digests of what all sites' models must share besides their weights: constants and the numbers of classes (CHAIN-19).
+
+A genesis lists each as a frozen tensor without elements. A site compares its own, so none of its values leaves it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+
+from flobc.learning.task_api.model_files import CONSTANT_PREFIX
+from flobc.protocol.genesis import ModelSpec
+
+VOCABULARY = "tokenizer vocabulary"
+_CLASS = "class "
+_MAX_NAMED = 1000
+"""More classes than ImageNet has share one digest, which keeps the genesis small."""
+
+
+def digest_numbers(values: Any) -> bytes:
+    """Return a digest of an array. It ignores the last bits of real numbers, in which processors differ.
+
+    >>> digest_numbers([0.3, 2.0]) == digest_numbers([0.30000001, 2.0]) != digest_numbers([2.0, 0.3])
+    True
+    """
+    array = np.asarray(values)
+    if array.dtype.kind != "f":
+        return digest_text(f"{array.shape} {hashlib.sha256(array.astype('<i8').tobytes()).hexdigest()}")
+    # Only two sums are rounded, because among many numbers one always lies at the edge between two rounded values.
+    # The logarithmic scale keeps a large number from hiding the others, and the factors show their order.
+    terms = np.arcsinh(np.nan_to_num(array.ravel().astype(float), posinf=1, neginf=-1))
+    terms *= 2 + np.cos(np.arange(array.size))
+    return digest_text(f"{array.shape} {np.abs(terms).sum():.4e} {np.abs(2 * terms + np.abs(terms)).sum():.4e}")
+
+
+def digest_text(text: str) -> bytes:
+    """Return the SHA-256 of a text."""
+    return hashlib.sha256(text.encode()).digest()
+
+
+def digest_classes(numbers: Mapping[str, int]) -> dict[str, bytes]:
+    """Return the constants for classes with these numbers."""
+    if len(numbers) > _MAX_NAMED:
+        return {f"{_CLASS}list": digest_text(repr(sorted(numbers.items())))}
+    return {f"{_CLASS}{label!r}": digest_text(str(number)) for label, number in numbers.items()}
+
+
+def list_model_constants(model: ModelSpec) -> dict[str, bytes]:
+    """Return the digest of each constant of a genesis, by its name."""
+    constants = (tensor for tensor in model.tensors if tensor.name.startswith(CONSTANT_PREFIX))
+    return {each.name.removeprefix(CONSTANT_PREFIX): each.digest for each in constants}
+
+
+def describe_disagreement(
+    party: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes], *, is_script: bool
+) -> str | None:
+    """Return what a party has other than agreed, with the cure, or None. It may lack a class, but not add one."""
+    has_classes = any(name.startswith(_CLASS) for name in agreed)
+    compared = (name for name in own if name in agreed or (has_classes and name.startswith(_CLASS)))
+    names = [name for name in compared if own[name] != agreed.get(name)]
+    if not names:
+        return None
+    if names[0].startswith(_CLASS):
+        return (
+            f"{party} numbers its classes (class_to_idx) differently from the chain, first the {names[0]}; add "
+            'flobc.common_classes("classes", train_set, validation_set) (`flobc docs scripts sites-must-agree`).'
+        )
+    if names[0] == VOCABULARY:
+        return f"{party} has another {VOCABULARY} than the chain's model; load the same tokenizer at all sites."
+    cure = "build the model with the same constants at all sites"
+    if is_script:
+        cure = (
+            'take statistics from mean, std = flobc.common_statistics("NAME", values), draw random constants with a '
+            "fixed seed, and keep a site's own values outside the model (`flobc docs scripts sites-must-agree`)"
+        )
+    return f"{party} has other values in {', '.join(names[:4])} than the chain's model; {cure}."
