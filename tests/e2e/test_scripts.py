@@ -357,14 +357,35 @@ def test_an_export_says_that_it_lacks_the_moving_average(open_task, caplog):
     assert "moving average" in Path("model/README.md").read_text()
 
 
+@pytest.fixture
+def _no_launcher(python, monkeypatch):
+    Path("python").write_text(f'#!/bin/sh\nexec {shlex.join(python)} "$@"')
+    Path("python").chmod(0o700)
+    monkeypatch.setattr("sys.executable", str(Path("python").absolute()))
+    monkeypatch.delenv("FLOBC_LAUNCHER")
+
+
+@pytest.mark.usefixtures("_no_launcher")
+def test_forks_of_one_server_have_their_own_noise_and_end_like_other_scripts(caplog):
+    each = (
+        "print(psutil.Process().parent().ppid(), random.random(), file=open('drawn', 'a'), flush=True)\n"
+        "    if (role, index, step) == ('trainer', 1, 5): os.kill(os.getpid(), 9)"
+    )
+    result = run(task=write("import psutil; steps = (4, 99)[index]", each), rounds=2, steps=4, validators=1)
+    servers, noise = np.loadtxt("drawn").T
+
+    assert [len(block.body.headers) for block in result.blocks] == [2, 1]
+    assert "killed by SIGKILL" in caplog.text
+    assert len(set(noise)) == len(noise)
+    (server,) = set(servers)
+    wait_until(lambda: not psutil.pid_exists(int(server)))
+
+
+@pytest.mark.usefixtures("_no_launcher")
 @pytest.mark.parametrize(
     "before", ["assert 'RANK' not in os.environ, 'init_process_group'", "torch.distributed.init_process_group('gloo')"]
 )
-def test_only_a_script_that_fails_without_ranks_gets_them(before, python, open_task, monkeypatch, caplog):
-    Path("python").write_text(f'#!/bin/sh\nexec {shlex.join(python)} "$@"')
-    Path("python").chmod(0o700)
-    monkeypatch.setattr("sys.executable", os.path.abspath("python"))
-    monkeypatch.delenv("FLOBC_LAUNCHER")
+def test_only_a_script_that_fails_without_ranks_gets_them(before, open_task, caplog):
     open_task(write(before))
     assert ("with RANK=0" in caplog.text) == ("gloo" in before)
 

@@ -25,6 +25,7 @@ import psutil
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.frameworks.script import entry
+from flobc.learning.frameworks.script.fork_server import Fork, ForkServer
 from flobc.learning.frameworks.script.messages import LOCK, VECTOR, M, Reply, Request, choose_pause_s, receive
 from flobc.learning.task_api.task import Vector
 
@@ -76,7 +77,7 @@ class ScriptProcess:
     """One run of a script, with all its ranks. It ends with this object or this process.
 
     ``name`` is for messages. The script's output becomes records of the log. While an answer is overdue, ``delay``
-    has a sentence about it. **Raises** UsageError.
+    has a sentence about it. A ``server`` that runs takes the launcher's place. **Raises** UsageError.
     """
 
     def __init__(
@@ -86,6 +87,8 @@ class ScriptProcess:
         script: Sequence[str],
         environment: Mapping[str, str],
         seeding: entry.Seeding,
+        *,
+        server: ForkServer | None = None,
     ) -> None:
         self._name = name
         self._patience_s = _SILENT_S
@@ -95,13 +98,16 @@ class ScriptProcess:
         self._output = _Output()
         lock = (self.folder / LOCK).open("wb")
         fcntl.lockf(lock, fcntl.LOCK_EX)  # unlike flock, a fork of this process does not inherit it
+        arguments = [entry.__file__, str(self.folder), seeding, *script]
+        directory = _choose_directory(self.folder)
+        fork = None if server is None else server.start(arguments, directory, environment)
         try:
-            self._launcher = subprocess.Popen(
-                [*launcher, entry.__file__, str(self.folder), seeding, *script],
+            self._launcher = fork or subprocess.Popen(
+                [*launcher, *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
-                cwd=_choose_directory(self.folder),
+                cwd=directory,
                 env=environment,
                 encoding="utf-8",
                 errors="replace",
@@ -140,7 +146,7 @@ class ScriptProcess:
         **Raises** LoopFinishedError after a regular end, and ScriptEndedError after any other.
         """
         started_s = time.monotonic()
-        while self._launcher.poll() is None:
+        while (code := self._launcher.poll()) is None:
             with suppress(FileNotFoundError):  # another thread has closed this object
                 if (message := receive(kind, self.folder)) is not None:
                     self.delay = ""
@@ -151,7 +157,6 @@ class ScriptProcess:
             if waited_s > self._patience_s:
                 self._report_delay(waited_s)
             time.sleep(choose_pause_s(waited_s))
-        code = self._launcher.returncode
         if code or not self.close.alive:
             raise self._end(lambda lines: find_cause(lines, code))
         if kind is not Reply:
@@ -210,7 +215,7 @@ def _choose_directory(folder: Path) -> Path:
     return work
 
 
-def _stop(owner: int, launcher: subprocess.Popen[str], lock: IO[bytes], folder: Path) -> None:
+def _stop(owner: int, launcher: subprocess.Popen[str] | Fork, lock: IO[bytes], folder: Path) -> None:
     if os.getpid() != owner:
         return
     ranks = []

@@ -33,6 +33,7 @@ from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.learning.frameworks.pytorch.device import list_device_variables
 from flobc.learning.frameworks.script.common_values import add_pooled
 from flobc.learning.frameworks.script.entry import Seeding
+from flobc.learning.frameworks.script.fork_server import ForkServer
 from flobc.learning.frameworks.script.messages import EXPORT, MODEL_FILE, Description, Reply, Request
 from flobc.learning.frameworks.script.process import LoopFinishedError, ScriptEndedError, ScriptProcess
 from flobc.learning.frameworks.script.rehearsal import (
@@ -109,6 +110,8 @@ class ScriptTask:
             raise UsageError(f"{script} does not call flobc.federate; add this before its loop (`flobc docs scripts`).")
         self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
         self._source = DataSource()
+        self._server: ForkServer | None = None
+        self._server_lock = threading.Lock()
         self._needs_ranks = False
         self._count = 1
         self._has_all_nodes = False
@@ -179,7 +182,13 @@ class ScriptTask:
         return list(filter(None, [*(node.problem for node in nodes), *delays]))
 
     def stop_processes(self) -> None:
-        """Stop all scripts."""
+        """Stop all scripts, and the server that has started them."""
+        self._stop_scripts()
+        if self._server is not None:
+            self._server.close()
+            self._server = None
+
+    def _stop_scripts(self) -> None:
         nodes, self._nodes = self._nodes, {}
         for node in nodes.values():
             if node.process is not None:
@@ -224,7 +233,7 @@ class ScriptTask:
 
     def _seed_by_parameter(self) -> tuple[Description, Vector]:
         if self._by_parameter is None:
-            self.stop_processes()  # a device may have no room for a second model
+            self._stop_scripts()  # a device may have no room for a second model
             process, description = self._start(_Node(*self._own), "by_parameter")
             with closing(process):
                 self._by_parameter = description, process.read_vector()
@@ -252,11 +261,11 @@ class ScriptTask:
             with ThreadPoolExecutor(available_cores()) as pool:
                 described = list(pool.map(self._describe_node, nodes))
         else:
-            self.stop_processes()  # a device may have no room for a second model
+            self._stop_scripts()  # a device may have no room for a second model
             own, index = self._own
             nodes = [self._get_node(role, index) for role in _ROLES]
             described = [self._describe() if node.role == own else self._describe_node(node) for node in nodes]
-            self.stop_processes()
+            self._stop_scripts()
         for node, trainer, validator in zip(nodes[::2], described[::2], described[1::2], strict=True):
             name = f"{self.name} at site {node.index}"
             validate_split(name, trainer, validator)
@@ -452,7 +461,7 @@ class ScriptTask:
 
     def _write_common(self, own: Description) -> None:
         """Pool the classes and statistics of all sites that this process has. All scripts must then start again."""
-        self.stop_processes()
+        self._stop_scripts()
         self._description = None
         summaries = [own.missing]
         for index in range(1, self._count):
@@ -593,7 +602,13 @@ class ScriptTask:
             "PYTHONUNBUFFERED": "1",
         }
         script = [str(self._script), *fill(self._arguments)]
-        return ScriptProcess(self._name_node(node), fill(launcher) or [sys.executable], script, environment, seeding)
+        # A service has only one script. On macOS, system libraries do not survive a fork.
+        with self._server_lock:
+            if self._server is None and self._has_all_nodes and not launcher and sys.platform == "linux":
+                self._server = ForkServer(environment)
+        return ScriptProcess(
+            self._name_node(node), fill(launcher) or [sys.executable], script, environment, seeding, server=self._server
+        )
 
 
 def _find_difference(ours: Sequence[Any], theirs: Sequence[Any]) -> str | None:
