@@ -13,7 +13,8 @@ from pathlib import Path
 from flobc.config.parameters import Given
 from flobc.errors import UsageError
 from flobc.learning.data.task_uri import TaskUri
-from flobc.learning.user_code.task_code import find_task_code
+from flobc.learning.frameworks.script.common_values import require_public
+from flobc.learning.user_code.task_code import COMMON_SUFFIX, find_task_code
 from flobc.learning.user_code.task_names import SCRIPT, split_flower_name, split_script_name
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
 from flobc.preparation.resolve import explain_masking_minimum, resolve
@@ -239,6 +240,9 @@ def _enter_code(task: str) -> tuple[str, Path]:
     code = find_task_code(task)
     if code is None:
         return task, Path.cwd()
+    for path in code.files:
+        if path.name.endswith(COMMON_SUFFIX):
+            require_public(path)
     kind, colon, rest = task.partition(":")
     if kind == SCRIPT:
         file, arguments = split_script_name(rest)

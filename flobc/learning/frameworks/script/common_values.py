@@ -37,10 +37,14 @@ class Statistics(BaseModel):
 
 
 class CommonValues(BaseModel):
-    """The contents of the file, or a site's summaries of what the file lacks."""
+    """The contents of the file, or a site's summaries of what the file lacks.
+
+    A user sets ``public`` to state that the values reveal no person, so that a proposal may publish them.
+    """
 
     model_config = ConfigDict(extra="forbid")
 
+    public: bool = False
     classes: dict[str, list[str | int]] = {}
     statistics: dict[str, Statistics] = {}
 
@@ -127,9 +131,19 @@ def read_common(path: Path) -> CommonValues:
         raise DataError(f"{path} is damaged ({error.errors()[0]['msg']}); correct or delete it.") from error
 
 
+def require_public(path: Path) -> None:
+    """Check that a proposal may publish a file that an earlier command wrote (STUDY-14). **Raises** DataError."""
+    if not read_common(path).public:
+        raise DataError(
+            f"All members would see {path.name}, which may come from private data; delete it, or add "
+            '"public": true to it if it reveals no person.'
+        )
+
+
 def add_pooled(path: Path, sites: Sequence[CommonValues]) -> None:
     """Add the pooled summaries of these sites to a file. **Raises** UsageError."""
     common = read_common(path)
+    common.public = False
     for name in sorted({name for site in sites for name in site.classes}):
         common.classes[name] = _sort({label for site in sites for label in site.classes.get(name, ())})
     for name in sorted({name for site in sites for name in site.statistics}):

@@ -14,6 +14,7 @@ from flobc.errors import UsageError
 from flobc.learning.data.loader import DataOptions, load_own
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import TaskUri
+from flobc.learning.frameworks.script.common_values import CommonValues, add_pooled, require_public
 from flobc.studies.site.overview import DatasetView
 from flobc.studies.site.proposal_disclosure import Sample, describe_data, describe_model, find_sample
 from flobc.studies.site.proposing import Terms, build_proposal
@@ -212,3 +213,15 @@ def test_a_schema_of_categories_counts_as_public_only_without_a_rare_value_of_th
     assert main(["data", "describe", "own.csv", "--label", "outcome", "--out", "own.json"]) == 0
     sample = Sample(own, schema=Path("own.json"), has_budget=is_shown, is_schema_public=True)
     assert ("ancient" in describe(sample)) == is_shown
+
+
+def test_invalid_common_values_of_an_earlier_run(tmp_path):
+    """STUDY-14."""
+    script = tmp_path / "train.py"
+    script.write_text("import flobc\nflobc.federate\n")
+    common = tmp_path / "train.common.json"
+    common.write_text('{"public": true}')
+    require_public(common)
+    add_pooled(common, [CommonValues(classes={"diagnoses": ["flu", "kuru"]})])
+    with pytest.raises(UsageError, match="may come from private data"):
+        build_proposal(FEDERATION.newest, Terms("risk", "Test", "patients", 1000), f"script:{script}", {}, Sample())
