@@ -55,9 +55,7 @@ class Cohort:
     split_by: str = ""
     flow_sketches: str = ""
 
-    def add_sketches(
-        self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None, *, is_discrete: bool
-    ) -> SiteFigures:
+    def add_sketches(self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None) -> SiteFigures:
         """Return the statistics with their sketches, if any. **Shapes**: ``classes`` of all examples, (N,)."""
         if self.buckets is None or self.first_rows is None:
             return figures
@@ -67,7 +65,6 @@ class Cohort:
             cells.append((figures.outcome, find_classes(classes, np.concatenate(self.persons))))
         return SketchedFigures(
             **dict(figures),
-            is_discrete=is_discrete,
             criteria=self.criteria,
             split_by=self.split_by,
             flow_sketches=self.flow_sketches,

@@ -7,22 +7,25 @@ moves the predictions.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
 from flobc.learning.data.column_encoding import Numbers
 from flobc.learning.data.table_encoding import TableEncoding
+from flobc.learning.task_api.capabilities import Outcomes
 from flobc.learning.task_api.task import Examples, Indices
 
 _FEW_INPUTS = 8
 """With more categories, a table has over a thousand unknown counts, and a report some dozen rounded equations."""
 _THRESHOLDS_FOR_CATEGORIES = 20
 """Times ``min_patients``. In a smaller table of categories, one patient moves the last digit of most metrics."""
-_MOST_VALUES = 12
+MOST_DISCRETE_VALUES = 12
 """A scale from 0 to 10 has this many values, if some are missing."""
 _NEGLIGIBLE = 0.01
 """With this share of the variance, the quantities of 100 patients move a sum as much as one patient's categories."""
+_TRIED_ROWS = 256
+"""These give the mean effect of a value within a sixteenth of its spread, and bound the time for a large table."""
 
 
 def is_table_solvable(inputs: int, patients: int, min_patients: int, *, hides_cell: bool) -> bool:
@@ -36,43 +39,78 @@ def is_table_solvable(inputs: int, patients: int, min_patients: int, *, hides_ce
 
 
 class DiscreteInputs:
-    """The discrete inputs that vary in the ``parts`` of a table. **Shapes**: ``persons`` of all parts, (N,)."""
+    """The discrete inputs that vary in the ``parts`` of a table without text, and the number of other ``quantities``.
+
+    **Shapes**: ``persons`` of all parts, (N,).
+    """
 
     def __init__(self, encoding: TableEncoding, parts: Sequence[Examples], persons: Indices) -> None:
         self._persons = persons
+        self._features = np.concatenate([np.asarray(part.features) for part in parts])
+        self._labels = np.concatenate([part.labels for part in parts])
         self._codes: list[Indices] = []
-        self.has_others = encoding.text is not None
+        self._places: list[slice] = []
+        self.quantities = 0
         start = 0
-        for column in () if self.has_others else encoding.columns:
-            block = np.concatenate([np.asarray(part.features)[:, start : start + column.width] for part in parts])
+        for column in encoding.columns:
+            place = slice(start, start + column.width)
             start += column.width
             # With irrational factors, different rows have different sums.
-            values, codes = np.unique((block * np.cos(np.arange(column.width))).sum(1), return_inverse=True)
-            if column.kind != "category" and len(values) > _MOST_VALUES:
-                self.has_others = True
+            sums = (self._features[:, place] * np.cos(np.arange(column.width))).sum(1)
+            values, codes = np.unique(sums, return_inverse=True)
+            if column.kind != "category" and len(values) > MOST_DISCRETE_VALUES:
+                self.quantities += 1
             elif len(values) > 1:
                 self._codes.append(codes)
+                self._places.append(place)
 
-    def are_solvable(self, predicted: Numbers, min_patients: int) -> bool:
+    def are_solvable(
+        self, predicted: Numbers, predict: Callable[[Examples], Outcomes | None], min_patients: int
+    ) -> bool:
         """Return whether the metrics of the last M rows must stay at the site. **Shapes**: (M,) or (M, classes)."""
         patients = len(np.unique(self._persons[-len(predicted) :]))
-        has_few = any(self._count_rarest(codes) < min_patients for codes in self._codes)
-        if not is_table_solvable(len(self._codes), patients, min_patients, hides_cell=has_few):
+        rare = list(self._list_rare(min_patients))
+        if not is_table_solvable(len(self._codes), patients, min_patients, hides_cell=bool(rare)):
             return False
-        return not self.has_others or self._explain(predicted)
-
-    def _count_rarest(self, codes: Indices) -> int:
-        values = codes.max() + 1
-        return int(np.bincount(np.unique(self._persons * values + codes) % values).min())
-
-    def _explain(self, predicted: Numbers) -> bool:
-        """Return whether rows with the same discrete inputs get nearly the same prediction."""
         scores = predicted - predicted.mean(1, keepdims=True) if predicted.ndim > 1 else predicted[:, None]
+        if not self.quantities or self._compute_variance_within(scores) < _NEGLIGIBLE * scores.var(0).sum():
+            return True
+        # Standard errors state the answers' sum of squares. This is how much the quantities make that sum vary.
+        noise = np.sqrt(2 * patients) * self._compute_variance_within(_to_answers(predicted))
+        return any(self._compute_squared_effect(row, place, predict) > noise for row, place in rare)
+
+    def _list_rare(self, min_patients: int) -> Iterator[tuple[int, slice]]:
+        """Yield a row for each value that few patients have, and the value's place in it."""
+        for codes, place in zip(self._codes, self._places, strict=True):
+            values = codes.max() + 1
+            counts = np.bincount(np.unique(self._persons * values + codes) % values)
+            for value in np.flatnonzero(counts < min_patients):
+                yield int(np.argmax(codes == value)), place
+
+    def _compute_variance_within(self, scores: Numbers) -> float:
+        """Return the variance among rows with the same discrete inputs; infinite if there are none."""
         rows = np.column_stack(self._codes)[-len(scores) :]
         _, cells, sizes = np.unique(rows, axis=0, return_inverse=True, return_counts=True)
         means = np.column_stack([np.bincount(cells, each) / sizes for each in scores.T])
-        within = ((scores - means[cells]) ** 2).sum()
-        return bool(within < _NEGLIGIBLE * (len(scores) - len(sizes)) * scores.var(0).sum())
+        degrees = len(scores) - len(sizes)
+        return float(((scores - means[cells]) ** 2).sum() / degrees) if degrees else np.inf
+
+    def _compute_squared_effect(self, row: int, place: slice, predict: Callable[[Examples], Outcomes | None]) -> float:
+        """Other patients get the value, so that withholding does not describe the few who have it."""
+        tried = np.random.default_rng(0).permutation(len(self._labels))[:_TRIED_ROWS]
+        changed = self._features[tried]
+        changed[:, place] = self._features[row, place]
+        before, after = (predict(Examples(each, self._labels[tried])) for each in (self._features[tried], changed))
+        if before is None or after is None:
+            return np.inf
+        return float(((_to_answers(after.predicted) - _to_answers(before.predicted)).mean(0) ** 2).sum())
+
+
+def _to_answers(predicted: Numbers) -> Numbers:
+    """Return what metrics add up: numbers as (M, 1), and for logits their probabilities."""
+    if predicted.ndim == 1:
+        return predicted[:, None]
+    return np.asarray(np.exp(predicted - np.logaddexp.reduce(predicted, axis=1, keepdims=True)))
 
 
 def has_rare_value(encoding: TableEncoding, examples: Examples, persons: Indices, min_patients: int) -> bool:

@@ -152,13 +152,16 @@ class SiteData:
         encoding = read_encoding(self._encoding, "The task")
         columns, omitted = describe_columns(table, encoding, min_patients)
         figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": omitted})
-        return self._cohort.add_sketches(figures, encoding, labels, is_discrete=not self._discrete.has_others)
+        return self._cohort.add_sketches(figures, encoding, labels)
 
     @cached_property
-    def _discrete(self) -> DiscreteInputs:
-        """Only for a table."""
+    def _discrete(self) -> DiscreteInputs | None:
+        """None unless the model reads the columns of a table."""
+        if self._cohort.first_rows is None:
+            return None
         encoding = read_encoding(self._encoding, "The task")
-        return DiscreteInputs(encoding, self.parts, np.concatenate(self._cohort.persons))
+        persons = np.concatenate(self._cohort.persons)
+        return DiscreteInputs(encoding, self.parts, persons) if encoding.text is None else None
 
     def measure(
         self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
@@ -191,11 +194,15 @@ class SiteData:
     def has_solvable_losses(self, rows: Indices, min_patients: int) -> bool:
         """Return whether the losses on these validation rows reveal the outcomes of few patients (STUDY-17).
 
-        The squared error of a linear model is a quadratic function of its weights, which some dozen rounds determine.
-        The sum of the outcomes for each value of a category is among its coefficients. **Shapes**: (N,).
+        Each round's loss is a linear equation for the counts of all possible rows. With at most one quantity, a reader
+        can list these rows, and solve for them. The losses of a linear model also determine their gradient, which has
+        the sum of the residuals for each value of a category. **Shapes**: (N,).
         """
-        is_linear = self._encoding.get("model") == "linear" and self._cohort.first_rows is not None
-        if not is_linear or not len(rows) or list_classes(self._encoding) or has_time(self._encoding):
+        if self._discrete is None or not len(rows) or min_patients == 1:
+            return False
+        if self._discrete.quantities <= 1:
+            return True
+        if self._encoding.get("model") != "linear":
             return False
         encoding = read_encoding(self._encoding, "The task")
         return has_rare_value(encoding, self.parts[1][rows], self._cohort.persons[1][rows], min_patients)
@@ -252,7 +259,9 @@ class SiteData:
         found: Performance | Withheld = "undefined"
         fields: dict[str, Any] = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
         if (outcomes := self._predict(task, vector, parts)) is not None:
-            if self._cohort.first_rows is not None and self._discrete.are_solvable(outcomes.predicted, min_patients):
+            if self._discrete and self._discrete.are_solvable(
+                outcomes.predicted, lambda examples: self._predict(task, vector, [examples]), min_patients
+            ):
                 return "few_alike"
             own = None if alone is None else self._predict(task, alone, parts)
             found = measure_outcomes(outcomes, persons, min_patients, own)

@@ -67,10 +67,9 @@ class SketchedFigures(SiteFigures):
     ``flow_sketches`` are those of the ineligible patients, those without an outcome, and the included ones.
     If the column ``split_by`` divides these, each part has its own sketch, because its size counts that column.
     ``cell_sketches`` are those of the cells of the outcome and of each column, by its name. ``criteria`` are
-    the columns that decide who is included. ``is_discrete``: a reader can list the values of all inputs.
+    the columns that decide who is included.
     """
 
-    is_discrete: bool
     criteria: tuple[Name, ...]
     split_by: Name
     flow_sketches: _Encoded

@@ -18,7 +18,6 @@ from dataclasses import dataclass
 
 from flobc.studies.results.disclosure import release
 from flobc.studies.results.figures import SiteFigures
-from flobc.studies.results.patient_sets import SketchedFigures
 from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, SiteMeasurement, build_failure
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort, describe_difference, list_disclosing_parts
 from flobc.studies.rules.policy import DatasetPolicy
@@ -74,17 +73,11 @@ def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
-    is_discrete = isinstance(check.figures, SketchedFigures) and check.figures.is_discrete
-    if trains and fewest > 1 and may_validate(dataset, check) and is_discrete:
+    if trains and may_validate(dataset, check) and check.has_solvable_losses:
         sentence = (
-            "All inputs have few values, so other members can work out the inputs and outcomes of the site's "
-            "validation patients from the losses that its validator publishes in each round."
-        )
-        yield Finding(topic="columns", level="warning", sentence=sentence)
-    elif trains and may_validate(dataset, check) and check.has_solvable_losses:
-        sentence = (
-            f"Fewer than {fewest} validation patients have some value of an input. With a linear model, anyone with "
-            "the models can work out their outcomes from the losses that the site's validator publishes."
+            "Anyone with the models can work out the outcomes of single patients from the losses that the site's "
+            "validator publishes, because at most one input has many values, or because the model is linear and "
+            f"fewer than {fewest} validation patients have some value."
         )
         yield Finding(topic="columns", level="warning", sentence=sentence)
 

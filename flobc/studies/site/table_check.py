@@ -11,7 +11,13 @@ from pathlib import Path
 import numpy as np
 
 from flobc.errors import DataError
-from flobc.learning.data.column_encoding import Column, mark_declared_missing, read_categories, read_numbers
+from flobc.learning.data.column_encoding import (
+    Column,
+    mark_declared_missing,
+    read_categories,
+    read_numbers,
+    recognise_kind,
+)
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.disclosure import Persons, winsorise
 from flobc.learning.data.eligibility import select_eligible
@@ -19,6 +25,7 @@ from flobc.learning.data.loader import describe_left_out, read_schema, read_tabl
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_code, find_suspected_codes
 from flobc.learning.data.table_encoding import Label, TableEncoding, drop_unlabelled
 from flobc.learning.data.task_uri import TaskUri, parse_criterion
+from flobc.studies.results.discrete_inputs import MOST_DISCRETE_VALUES
 from flobc.studies.rules.checks import MAX_SENTENCE, Finding, Topic
 from flobc.text.did_you_mean import suggest
 
@@ -71,7 +78,10 @@ class TableCheck:
             sentence = describe_suspected_code(table, column)
             yield Finding(topic="codes", level="warning" if is_common else "note", sentence=sentence[:MAX_SENTENCE])
         for column in (each for each in (label.column, *schema.columns) if _identifies_persons(each, persons)):
-            sentence = f"Most patients have their own {column.name!r}, so its counts would show who is in the study."
+            sentence = (
+                f"The study counts each value of {column.name!r}, which looks like a quantity or an identifier. This "
+                "would show the values of single patients, or who is in the study."
+            )
             yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
         target = () if label.classes else (label.column,)
         for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
@@ -87,12 +97,19 @@ class TableCheck:
 
 
 def _identifies_persons(column: Column, persons: Persons) -> bool:
-    """Table 1 tells 0 from "fewer than 5", so a proposer could list the record numbers that it asks about."""
+    """Table 1 tells 0 from "fewer than 5", so a proposer could list the record numbers or ages that it asks about."""
     if column.kind != "category" or not column.width or persons.min_patients == 1:
         return False
     counts = persons.count(read_categories(column, persons.table))
     del counts[""]
-    return 2 * list(counts.values()).count(1) > max(counts.total(), persons.min_patients)
+    if 2 * list(counts.values()).count(1) > max(counts.total(), persons.min_patients):
+        return True
+    if len(counts) <= MOST_DISCRETE_VALUES or min(counts.values()) >= persons.min_patients:
+        return False
+    try:
+        return recognise_kind(persons.table, column.name).kind != "category"
+    except DataError:  # numbers with a few mistakes, or ambiguous dates
+        return True
 
 
 def _omit_rare(column: Column, persons: Persons) -> Table:

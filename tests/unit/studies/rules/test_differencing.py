@@ -43,14 +43,14 @@ class Hospital:
         self.path = folder / "a.csv"
         self.earlier = {}
 
-    def answer(self, *where, rows=ROWS, trains=False):
+    def answer(self, *where, rows=ROWS):
         with self.path.open("w", newline="") as file:
             csv.writer(file).writerows([rows[0], *(row.values() for row in rows)])
         figures = describe_site(TaskUri("a.csv", "died", where=where), self.path.parent, 5)
         data, chosen = (sha256(each).hexdigest() for each in (self.path.read_bytes(), repr(where).encode()))
         found = Check(data=data, rows=chosen, patients=figures.flow.patients, trained=99, validated=99, figures=figures)
         found = Check.model_validate_json(found.model_dump_json())
-        check = judge_check(found, DatasetPolicy(path="a.csv"), self.earlier, trains=trains)
+        check = judge_check(found, DatasetPolicy(path="a.csv"), self.earlier, trains=False)
         self.earlier[f"study-{len(self.earlier)}"] = describe_cohort(check)
         return check
 
@@ -122,12 +122,6 @@ def test_two_hidden_cells_do_not_add_up_to_a_shown_one(site):
     rows = [row | {"ward": "t", "sex": "fm"[place % 2]} if place < 8 else row for place, row in enumerate(ROWS)]
     checks = [site.answer(*where, rows=rows) for where in ((), ("sex=f",), ("sex=m",))]
     assert ["ward" in each.figures.withheld_parts for each in checks] == [False, True, True]
-
-
-def test_a_steward_learns_that_losses_reveal_a_table_of_categories(site):
-    rows = [{name: row[name] for name in ("sex", "ward", "died")} for row in ROWS]
-    assert not site.answer(rows=rows).doubts
-    assert "from the losses" in site.answer(rows=rows, trains=True).doubts[0].sentence
 
 
 def test_the_search_finds_what_trying_all_small_sets_finds():

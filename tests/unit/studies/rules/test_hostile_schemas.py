@@ -23,6 +23,7 @@ WARD = {"name": "ward", "kind": "category", "values": [0, 1, 2, 3]}
 STAGE = {"name": "stage", "kind": "category", "values": [1, 2, 3, 4, 5]}
 STAGE_AS_NUMBER = {"name": "stage", "kind": "number", "mean": 2.5}
 STAGE_AS_LABEL = {"name": "stage", "mean": 2.5}
+AGE = {"name": "age", "kind": "number", "mean": 58, "scale": 6}
 RECORD = {"name": "record", "kind": "number", "mean": 1400, "scale": 240}
 
 
@@ -35,8 +36,9 @@ class Hospital:
 
     def __init__(self, folder, counts=(22, 40, 30, 26, 2)):
         stages = np.repeat([1, 2, 3, 4, 5], counts)
-        rows = (f"{stage},{1000 + 7 * row},{row // 2 % 4},{row % 2}" for row, stage in enumerate(stages))
-        (folder / "a.csv").write_text("\n".join(["stage,record,ward,died", *rows]))
+        ages = [97, *(50 + row % 17 for row in range(1, len(stages)))]
+        rows = (f"{stage},{1000 + 7 * row},{row // 2 % 4},{row % 2},{ages[row]}" for row, stage in enumerate(stages))
+        (folder / "a.csv").write_text("\n".join(["stage,record,ward,died,age", *rows]))
         self.folder = folder
         self.earlier = {}
 
@@ -44,12 +46,12 @@ class Hospital:
         (self.folder / "s.json").write_bytes(build_schema(label, *columns))
         return TaskUri("a.csv", label["name"], schema="s.json", model="linear")
 
-    def answer(self, *schema, trains=False, split_by=""):
+    def answer(self, *schema, split_by=""):
         options = replace(self.receive(*schema), split_by=split_by)
         findings = tuple(TableCheck(self.folder / "a.csv", self.folder / "s.json", options).list_findings(5))
         figures = describe_site(options, self.folder, 5)
         found = Check(findings=findings, patients=figures.flow.patients, trained=72, validated=24, figures=figures)
-        check = judge_check(found, DatasetPolicy(path="a.csv"), self.earlier, trains=trains)
+        check = judge_check(found, DatasetPolicy(path="a.csv"), self.earlier, trains=False)
         self.earlier[f"study-{len(self.earlier)}"] = describe_cohort(check)
         return check
 
@@ -111,13 +113,13 @@ def test_a_list_of_record_numbers_needs_a_steward(site):
     assert "who is in the study" in doubt.sentence
 
 
-def test_losses_reveal_a_code_that_is_declared_a_number(site):
-    assert "from the losses" in site.answer(DIED, STAGE_AS_NUMBER, WARD, trains=True).doubts[0].sentence
-
-
 @pytest.mark.parametrize(
     ("columns", "withheld"),
-    [([STAGE_AS_NUMBER], "few_alike"), ([STAGE, RECORD | {"scale": 24_000}], "few_alike"), ([STAGE, RECORD], "")],
+    [
+        ([STAGE_AS_NUMBER], "few_alike"),
+        ([STAGE, RECORD | {"scale": 24_000}], "few_alike"),
+        ([STAGE, RECORD | {"scale": 60}], ""),
+    ],
 )
 def test_only_a_quantity_that_moves_the_predictions_protects_a_rare_value(site, columns, withheld):
     task = get_task(str(site.receive(DIED, WARD, *columns)))
@@ -151,14 +153,52 @@ def test_an_input_that_its_scale_disables_needs_a_steward(site):
     assert doubt.topic == "units"
 
 
+def load(site, model, *schema):
+    task = get_task(str(replace(site.receive(*schema), model=model)))
+    return task, task.load(DataSource(site.folder))
+
+
+def warns_of_losses(task, splits, rows):
+    found = SiteData(splits, *read_origin(task)).has_solvable_losses(rows, 5)
+    check = Check(patients=120, trained=72, validated=24, has_solvable_losses=found)
+    assert not judge_check(check, DatasetPolicy(path="a.csv"), {}, trains=False).doubts
+    doubts = judge_check(check, DatasetPolicy(path="a.csv"), {}, trains=True).doubts
+    return any("from the losses" in each.sentence for each in doubts)
+
+
+@pytest.mark.parametrize("label", [STAGE_AS_LABEL, {"name": "ward", "classes": WARD["values"]}])
 @pytest.mark.parametrize(
     ("model", "patients", "is_solvable"), [("linear", 1, True), ("linear", 5, False), ("mlp", 1, False)]
 )
-def test_losses_of_a_linear_model_reveal_the_outcome_behind_a_rare_value(site, model, patients, is_solvable):
-    options = site.receive(STAGE_AS_LABEL, {"name": "died", "kind": "category", "values": [0, 1]}, RECORD)
-    task = get_task(str(replace(options, model=model)))
-    splits = task.load(DataSource(site.folder))
+def test_losses_of_a_linear_model_reveal_the_outcome_behind_a_rare_value(site, label, model, patients, is_solvable):
+    task, splits = load(site, model, label, {"name": "died", "kind": "category", "values": [0, 1]}, RECORD, AGE)
     alive, dead = (np.flatnonzero(np.asarray(splits.validation.features)[:, place]) for place in (0, 1))
-    found = SiteData(splits, *read_origin(task)).has_solvable_losses(np.append(alive, dead[:patients]), 5)
-    check = Check(patients=120, trained=72, validated=24, has_solvable_losses=found)
-    assert bool(judge_check(check, DatasetPolicy(path="a.csv"), {}, trains=True).doubts) == is_solvable
+    assert warns_of_losses(task, splits, np.append(alive, dead[:patients])) == is_solvable
+
+
+@pytest.mark.parametrize("columns", [[STAGE], [STAGE_AS_NUMBER], [STAGE_AS_NUMBER, AGE]])
+def test_losses_need_a_steward_if_a_reader_can_list_all_possible_rows(site, columns):
+    task, splits = load(site, "mlp", DIED, WARD, *columns)
+    assert warns_of_losses(task, splits, np.arange(len(splits.validation)))
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        (DIED, {"name": "age", "kind": "category", "values": list(range(40, 100))}),
+        ({"name": "age", "classes": list(range(40, 100))}, WARD),
+    ],
+)
+def test_counting_a_quantity_needs_a_steward_because_it_shows_the_maximum(site, schema):
+    """RESULTS-6."""
+    (doubt,) = site.answer(*schema).doubts
+    assert "values of single patients" in doubt.sentence
+
+
+@pytest.mark.parametrize("few", [1, 4])
+@pytest.mark.parametrize(("effect", "withheld"), [(3, "few_alike"), (0.3, "")])
+def test_weak_quantities_do_not_hide_how_many_have_a_strong_risk_factor(tmp_path, few, effect, withheld):
+    task, splits = load(Hospital(tmp_path, (22, 40, 30, 28 - few, few)), "linear", DIED, STAGE, RECORD, AGE)
+    weights = [[0] * 7, [0, 0, 0, 0, effect, 0.3, 0.1]]
+    vector = np.append(weights, [0, -2]).astype(np.float32)
+    assert measure_site(task, splits, vector, rows="all", min_patients=5).withheld == withheld
