@@ -26,7 +26,7 @@ from flobc.studies.results.figures import (
     Withheld,
     shorten_name,
 )
-from flobc.studies.results.rounding import round_estimate, round_performance
+from flobc.studies.results.rounding import round_expected_events, round_performance
 
 SURVIVAL_CLASSES = ("censored", "event")
 UNNAMED_OUTCOME = "outcome"
@@ -67,7 +67,7 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
         return described.model_copy(update={"performance": round_performance(found)})
     expected = figures.expected_events if found == "few_events" else None
     return described.model_copy(
-        update={"withheld": found, "expected_events": expected and round_estimate(expected, min_patients)}
+        update={"withheld": found, "expected_events": expected and round_expected_events(expected, min_patients)}
     )
 
 

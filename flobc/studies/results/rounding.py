@@ -38,6 +38,16 @@ def round_estimate(estimate: Estimate, patients: int) -> Estimate:
     return rounded.model_copy(update={"value": _round_like(estimate.value, rounded)})
 
 
+def round_expected_events(expected: Estimate, patients: int) -> Estimate:
+    """Like :func:`round_estimate`, with at most two digits. Observed events vary more, even if all risks are equal.
+
+    >>> round_expected_events(Estimate(value=2.537, error=0.071, degrees=99), 5)
+    Estimate(value=2.5, error=0.25, degrees=99)
+    """
+    least = _WITHOUT_SPREAD * float(f"{expected.value:.2g}")
+    return round_estimate(expected.model_copy(update={"error": max(expected.error, least)}), patients)
+
+
 def _round_like(value: float, estimate: Estimate) -> float:
     error = estimate.error or _WITHOUT_SPREAD * abs(value)
     return round(value, count_decimals(error)) + 0.0 if error else 0.0  # a negative zero would show a sign

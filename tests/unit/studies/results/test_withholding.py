@@ -54,6 +54,14 @@ def test_a_hidden_number_of_events_changes_no_byte():
     assert len({report(50, events).model_dump_json() for events in range(1, 5)}) == 1
 
 
+def test_expected_events_do_not_count_the_patients_with_a_slightly_higher_risk():
+    """RESULTS-14."""
+    rows = np.arange(100)
+    reports = [release_risks(-3.7 + 0.3 * np.sin(rows) + 0.4 * (rows < few), rows > 96) for few in range(1, 5)]
+    assert len({each.expected_events for each in reports}) == 1
+    assert reports[0].expected_events.value == 2.5
+
+
 def test_sites_without_any_event_have_a_ratio():
     found = summarise(report(100, 0), report(150, 0)).strata[0].estimate_overall_ratio()
     expected = special.expit(special.logit(0.02) + np.sin(np.arange(250))).sum()
