@@ -75,7 +75,7 @@ def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[
         yield Finding(topic="size", level="note", sentence=sentence)
     if trains and may_validate(dataset, check) and check.has_solvable_losses:
         sentence = (
-            "Anyone with the models can work out the outcomes of single patients from the losses that the site's "
+            "Anyone with the models may work out the outcomes of single patients from the losses that the site's "
             "validator publishes, because at most one input has many values, or because the model is linear and "
             f"fewer than {fewest} validation patients have some value."
         )
