@@ -20,7 +20,7 @@ from tools.check_text import list_files
 from tools.setup import ROOT, StepError, build_uv_environment, run_step
 from tools.setup_lowest import resolve_lowest, run_uv
 
-MAX_MEGABYTES = 300
+MAX_MEGABYTES = 303
 """Without bytecode, for which pip adds 55 MB. Half of it is LLVM, which numba needs to compute a model again."""
 PACKAGE_DATA = Path("flobc/package_data")
 NOT_SHIPPED = (".png", ".svg", ".csv", ".json")

@@ -120,6 +120,11 @@ class Script(Partitioned):
 
     def stop_processes(self): ...
 
+    def has_finished(self, *_):
+        return False
+
+    def finish(self, vector): ...
+
 
 @pytest.mark.parametrize(
     ("given", "steps"),
