@@ -88,8 +88,9 @@ def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
     if limits := list_declared_limits(column):
         summary["limits"] = dict(limits)
     if column.kind == "category":
-        counts = Counter(read_categories(column, table))
-        rare = persons.find_rare(read_categories(column, table))
+        cells = read_categories(column, table)
+        counts = Counter(cells)
+        rare = persons.find_rare(cells)
         summary["values"] = {value: count for value, count in sorted(counts.items()) if value not in rare}
     elif column.kind in ("number", "date"):
         numbers = read_numbers(column, table)

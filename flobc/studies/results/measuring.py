@@ -14,7 +14,7 @@ from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS
 from flobc.learning.data.loader import TableRows, build_data_options, load_own
 from flobc.learning.data.site_results import train_alone
-from flobc.learning.data.table_encoding import read_encoding
+from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes, resolve
 from flobc.learning.task_api.calls import get_chain_metric
 from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability
@@ -123,7 +123,7 @@ class SiteData:
         self._encoding = encoding
         self._cohort: Cohort
         if isinstance(origin, TableRows):
-            self._cohort = find_table_cohort(origin, read_encoding(encoding, "The task"), site)
+            self._cohort = find_table_cohort(origin, self._schema, site)
         elif origin:
             self._cohort = Cohort(tuple(persons[rows] for persons, rows in zip(origin, chosen, strict=True)))
         else:
@@ -145,23 +145,26 @@ class SiteData:
             labels = np.concatenate([part.labels[:, 1] for part in self.parts]).astype(np.int64)
             outcome = describe_classes(name, SURVIVAL_CLASSES, labels, np.concatenate(self._cohort.persons))
         elif table is not None:
-            outcome = describe_column(read_encoding(self._encoding, "The task").label.column, table, min_patients)
+            outcome = describe_column(self._schema.label.column, table, min_patients)
         figures = SiteFigures(rows=rows, min_patients=min_patients, flow=self._cohort.count_flow(), outcome=outcome)
         if table is None:
             return figures
-        encoding = read_encoding(self._encoding, "The task")
-        columns, omitted = describe_columns(table, encoding, min_patients)
+        columns, omitted = describe_columns(table, self._schema, min_patients)
         figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": omitted})
-        return self._cohort.add_sketches(figures, encoding, labels)
+        return self._cohort.add_sketches(figures, self._schema, labels)
+
+    @cached_property
+    def _schema(self) -> TableEncoding:
+        """Only a table has one."""
+        return read_encoding(self._encoding, "The task")
 
     @cached_property
     def _discrete(self) -> DiscreteInputs | None:
         """None unless the model reads the columns of a table."""
         if self._cohort.first_rows is None:
             return None
-        encoding = read_encoding(self._encoding, "The task")
         persons = np.concatenate(self._cohort.persons)
-        return DiscreteInputs(encoding, self.parts, persons) if encoding.text is None else None
+        return DiscreteInputs(self._schema, self.parts, persons) if self._schema.text is None else None
 
     def measure(
         self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
@@ -204,8 +207,7 @@ class SiteData:
             return True
         if self._encoding.get("model") != "linear":
             return False
-        encoding = read_encoding(self._encoding, "The task")
-        return has_rare_value(encoding, self.parts[1][rows], self._cohort.persons[1][rows], min_patients)
+        return has_rare_value(self._schema, self.parts[1][rows], self._cohort.persons[1][rows], min_patients)
 
     def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
         """Only a task's predictions say what its labels mean."""
