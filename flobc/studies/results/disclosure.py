@@ -65,10 +65,12 @@ def release(figures: SiteFigures, min_patients: int, schema: bytes) -> SiteFigur
     found = _release_performance(figures, described)
     if isinstance(found, Performance):
         return described.model_copy(update={"performance": round_performance(found)})
-    expected = figures.expected_events if found == "few_events" else None
-    return described.model_copy(
-        update={"withheld": found, "expected_events": expected and round_expected_events(expected, min_patients)}
-    )
+    expected = None
+    if found == "few_events" and figures.expected_events and flow.patients:
+        rounded = round_expected_events(figures.expected_events, min_patients)
+        # Readers refuse a report that expects more events than it has patients.
+        expected = rounded.model_copy(update={"value": min(rounded.value, float(flow.patients))})
+    return described.model_copy(update={"withheld": found, "expected_events": expected})
 
 
 def suppress_cells(cells: Sequence[Cell], min_patients: int) -> tuple[Cell, ...]:

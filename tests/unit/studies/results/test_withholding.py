@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from scipy import special
 
+from flobc.studies.results.figures import parse_figures
 from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.results.summary import PerformanceSummary
 from flobc.studies.results.tables import build_tables
@@ -60,6 +61,11 @@ def test_expected_events_do_not_count_the_patients_with_a_slightly_higher_risk()
     reports = [release_risks(-3.7 + 0.3 * np.sin(rows) + 0.4 * (rows < few), rows > 96) for few in range(1, 5)]
     assert len({each.expected_events for each in reports}) == 1
     assert reports[0].expected_events.value == 2.5
+
+
+def test_expected_events_are_not_rounded_beyond_the_patients():
+    released = release_risks(7 + np.sin(np.arange(146)), np.arange(146) >= 2)
+    assert parse_figures(released.model_dump_json()).expected_events.value == 146
 
 
 def test_sites_without_any_event_have_a_ratio():
