@@ -146,8 +146,8 @@ def find_health_issue(state: ChainState, join: Join) -> str | None:
             f"the key {name} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
             "validators to add this one (flobc ops reconfigure --help)."
         )
-    if len(core.trainers) >= admission.max_trainers:
-        return f"the chain has {len(core.trainers)} trainers, which is its maximum."
+    if (trainers := len(core.trainers) + state.unseen_trainers) >= admission.max_trainers:
+        return f"the chain has {trainers} trainers, which is its maximum."
     if admission.mode == "open":
         return None
     if invitation is None or invitation.operator != admission.operator:

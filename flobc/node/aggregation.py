@@ -11,8 +11,8 @@ Aggregation decodes the updates chunk by chunk. So the memory that it needs hard
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
@@ -29,14 +29,15 @@ from flobc.node.round_results import (
     WeightedUpdate,
     build_rule_spec,
 )
-from flobc.numerics.aggregation.rules import RuleResult, apply_rule
+from flobc.numerics.aggregation.rules import RuleResult, apply_rule, is_sum
+from flobc.numerics.aggregation.weighted_mean import PartialSums, mean_of_sums
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
 from flobc.numerics.codecs.quantization import compute_norm
-from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries
+from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries, UpdateRows, tabulate
 from flobc.numerics.masked_vectors import MaskedCoding
 from flobc.numerics.numba_support import Float32s, Float64s, checked
 from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
-from flobc.numerics.shares import RuleSpec, mix_by_norms
+from flobc.numerics.shares import Mixture, RuleSpec, mix_by_norms
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.masking import Unmasking
@@ -85,12 +86,18 @@ class Sources(NamedTuple):
     """Where aggregation gets its large inputs, each only when it is needed.
 
     ``read`` returns the readable chunks of an update, given its id and header. ``load`` returns a moment or a residual
-    (float32[D]), given its digest. ``unmasking`` is the round's, if its updates are masked.
+    (float32[D]), given its digest. ``unmasking`` is the round's, if its updates are masked. With ``partial``, workers
+    have added the updates already, and none is read.
     """
 
     read: ReadUpdate
     load: Callable[[bytes], Vector]
     unmasking: Unmasking | None = None
+    partial: PartialSums | None = None
+
+
+Summand = tuple[UpdateHeader, int, int]
+"""An update with its weight in 2^-20, and its discount in 2^-16, which includes all clipping."""
 
 
 def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
@@ -212,7 +219,9 @@ class UpdateEngine:
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
         rule = build_rule(params.aggregation, len(inputs))
-        if self._masked is None:
+        if sources.partial is not None:
+            plain = RuleResult(mean_of_sums(parent, sources.partial, self.layout), _mix(rule, inputs).get_shares())
+        elif self._masked is None:
             plain = self._apply_rule(rule, inputs, parent, sources.read)
         else:
             plain = _add_masked(self._masked, rule, inputs, parent, sources)
@@ -238,35 +247,60 @@ class UpdateEngine:
         )
         return Aggregated(result, dict(zip(digests, vectors, strict=True)), step)
 
+    def list_summands(self, params: ChainParams, inputs: Sequence[WeightedUpdate]) -> list[Summand]:
+        """Return the terms of a round's aggregate, or none if it is not a sum that workers can divide among them."""
+        if not inputs or self._masked is not None:
+            return []
+        rule = build_rule(params.aggregation, len(inputs))
+        mixture = _mix(rule, inputs)
+        terms = zip((item.header for item in inputs), mixture.weights, mixture.discounts, strict=True)
+        return list(terms) if is_sum(rule, mixture, self.layout) else []
+
+    @contextmanager
+    def reading_rows(self, summands: Sequence[Summand], read: ReadUpdate) -> Iterator[UpdateRows]:
+        """Context manager: yield one or more accepted updates as rows. **Raises** LocalProtocolError for a fault."""
+        headers, weights, discounts = zip(*summands, strict=True)
+        with self._reading(headers, read) as source:
+            yield tabulate(source, weights, discounts, self.layout)
+
+    @contextmanager
+    def _reading(self, headers: Sequence[UpdateHeader], read: ReadUpdate) -> Iterator[EncodedSource]:
+        """Context manager: yield accepted updates, and afterwards check their norms. **Raises** LocalProtocolError."""
+        is_sound = False
+        try:
+            source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding)
+            with suppress(ValueError):  # a false norm can make a rule's integers overflow
+                yield source
+                is_sound = all(source.compute_norm(at) == header.norm for at, header in enumerate(headers))
+        except PayloadFault as fault:
+            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
+        if not is_sound:
+            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
+
     def _apply_rule(
         self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate
     ) -> RuleResult:
-        norms = [item.header.norm for item in inputs]
-        result = None
-        try:
-            source = EncodedSource([read(item.update, item.header) for item in inputs], *self._coding)
-            with suppress(ValueError):  # a false norm can make a rule's integers overflow; it is reported below
-                result = apply_rule(
-                    rule,
-                    parent,
-                    source,
-                    weights=[item.weight for item in inputs],
-                    discounts=[item.discount for item in inputs],
-                    layout=self.layout,
-                    keys=[item.update for item in inputs],
-                    norms=norms,
-                    clips=[item.clip for item in inputs],
-                )
-            measured = [source.compute_norm(position) for position in range(len(inputs))]
-        except PayloadFault as fault:
-            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
-        if result is None or measured != norms:
-            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
-        return result
+        with self._reading([item.header for item in inputs], read) as source:
+            return apply_rule(
+                rule,
+                parent,
+                source,
+                weights=[item.weight for item in inputs],
+                discounts=[item.discount for item in inputs],
+                layout=self.layout,
+                keys=[item.update for item in inputs],
+                norms=[item.header.norm for item in inputs],
+                clips=[item.clip for item in inputs],
+            )
 
     def compute_digest(self, model: Vector) -> bytes:
         """Return the digest that a block header contains for ``model``."""
         return compute_model_digest(model, self.genesis.model.chunk_size)
+
+
+def _mix(rule: RuleSpec, inputs: Sequence[WeightedUpdate]) -> Mixture:
+    _, headers, weights, discounts, clips = zip(*inputs, strict=True)
+    return mix_by_norms(rule, weights, discounts, [header.norm for header in headers], clips)
 
 
 def _add_masked(
@@ -276,13 +310,12 @@ def _add_masked(
     unmasking = sources.unmasking
     if unmasking is None or not unmasking.divisor or len(unmasking.exponents) != len(coding.ends):
         raise LocalProtocolError("MASK-11", "the seeds and ranges that open the sum", "none that fit the model")
-    _, _, weights, discounts, clips = zip(*inputs, strict=True)
     payloads = [sources.read(item.update, item.header) for item in inputs]
     try:
-        model = apply_masked_sum(coding, parent, payloads, unmasking, clips[0])
+        model = apply_masked_sum(coding, parent, payloads, unmasking, inputs[0].clip)
     except PayloadFault as fault:
         raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
-    return RuleResult(model, mix_by_norms(rule, weights, discounts, [0] * len(inputs), clips).get_shares())
+    return RuleResult(model, _mix(rule, inputs).get_shares())
 
 
 def _load_moments(state: OptimizerState, sources: Sources) -> Moments:

@@ -3,7 +3,7 @@
 **Theory of operation.** There are three ways to follow a chain. ``SharedLog`` is the only writer of its log, so a
 record takes effect as soon as it is written. ``LiveFollower`` reads a log that other processes write too. Its own
 records take effect when it reads them back from the log. ``LightFollower`` reads no log: it takes certified blocks from
-a ledger, checks their certificates, and takes the core state to which each header commits. The first two apply every
+a ledger, checks their certificates, and takes its own part of each block's core state. The first two apply every
 record to the state and notify listeners.
 """
 
@@ -33,7 +33,7 @@ class Follower:
 
     state: ChainState
     vote_delay_ms: int | None = 50
-    """How long a validator may hold votes to send them together; None means no limit (ROUND-5)."""
+    """How long each validator has to list an update; None if all get the same updates at once (ROUND-21)."""
 
     def is_waiting(self, kind: type[Record], trainer: bytes = b"") -> bool:
         """Return whether this node has published a record of this kind that is not in the log yet.

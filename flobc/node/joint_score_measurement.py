@@ -33,7 +33,7 @@ from flobc.node.aggregation import Aggregated
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric
 from flobc.node.mapped_vectors import release
 from flobc.node.seeds import derive_seed
-from flobc.protocol.blocks import Backstop
+from flobc.numerics.numba_support import Float64s
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
@@ -179,31 +179,34 @@ def assess(
     duty: Assess,
     references: References,
     evaluate: Callable[[bytes, Vector], tuple[Evaluation, float]],
+    cosines: Float64s | None = None,
 ) -> Measurement:
     """Return what a pass asks of one validator.
 
     ``evaluate`` returns the result and the chain's metric of a model, given with its digest, on the validator's shard.
-    It may remember results, because the round's model is the next round's parent.
+    It may remember results, because the round's model is the next round's parent. ``cosines`` are those of the scored
+    updates with ``find_directions``, if workers have computed them.
 
     **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
     """
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
-    restart = scoring.current.backstop is not Backstop.NONE
-    built = engine.build_round(scoring.params, scoring.body, duty.parent, restart=restart)
+    built = engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
     parent_loss = evaluate(duty.parent.model, parent)[0].loss
     # Not last, because a Flower server may store the last model that it evaluates.
     constant_loss = references.get_constant_loss(parent, parent_loss)
     evaluation, metric = evaluate(built.result.model, built.model)
-    scores, novelties = _score_updates(engine, duty, references, built) if scoring.body.scored else ((), ())
+    scores, novelties = (
+        _score_updates(engine, duty, find_directions(engine, duty, references, built), cosines)
+        if scoring.body.scored
+        else ((), ())
+    )
     losses = (encode_loss(parent_loss), encode_loss(evaluation.loss))
     return Measurement(*losses, scores, novelties, encode_loss(constant_loss), encode_metric(metric))
 
 
-def _score_updates(
-    engine: LearningEngine, duty: Assess, references: References, built: Aggregated
-) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the scores and the novelties of a pass whose model is ``built``."""
+def find_directions(engine: LearningEngine, duty: Assess, references: References, built: Aggregated) -> list[Vector]:
+    """Return the reference of a pass whose model is ``built``, and the chain's last step if there is one."""
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
     # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
@@ -214,15 +217,22 @@ def _score_updates(
     release(before)
     release(after)
     last_step = _get_last_step(engine, duty)
-    pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
-    headers = [header for item, header in pairs if item.is_scored]
+    return [reference] if last_step is None else [reference, last_step]
+
+
+def _score_updates(
+    engine: LearningEngine, duty: Assess, directions: list[Vector], cosines: Float64s | None
+) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the scores and the novelties of a pass."""
     with np.errstate(all="ignore"):
-        cosines = engine.compute_cosines(headers, [reference] if last_step is None else [reference, last_step])
+        if cosines is None:
+            cosines = engine.compute_cosines(duty.scoring.scored_headers, directions)
         scores = novelties = cosines[:, 0]
-        if last_step is not None:
+        if len(directions) > 1:
+            reference, last_step = directions
             alignment = np.dot(reference, last_step) / (np.linalg.norm(reference) * np.linalg.norm(last_step))
             novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
-    return tuple(map(_encode, scores)), tuple(map(_encode, novelties))
+    return tuple(map(_encode, scores.tolist())), tuple(map(_encode, novelties.tolist()))
 
 
 def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:

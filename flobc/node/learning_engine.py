@@ -24,11 +24,12 @@ import numpy as np
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.calls import judge_many
 from flobc.learning.task_api.task import Evaluation, Examples, Task, Vector
-from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEngine
+from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, Summand, UpdateEngine
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
-from flobc.node.round_results import build_unchanged_result, get_inputs, get_optimizer_state
+from flobc.node.round_results import WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
+from flobc.numerics.aggregation.weighted_mean import PartialSums, compute_partial_sum, compute_peaks
 from flobc.numerics.flat_vectors import NORM_BITS, Entries
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import spread
@@ -97,6 +98,9 @@ class ByteBoundedMemo(Generic[V]):
             self._hold(key, value)
         return value
 
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._entries
+
     def put(self, key: bytes, value: V) -> None:
         """Add a result that the caller already knows. If the cache has a result for ``key``, keep that one."""
         with self._lock:
@@ -128,6 +132,8 @@ OPTIMIZER_STATE_BYTES = 96 * 1024 * 1024
 """The newest moments and residual stay in memory if they are so small. Larger ones are read in each round."""
 ENTRIES_BYTES = 32 * 1024 * 1024
 """This much of a round's sparse updates stays decoded for other validators and passes: 40 million coordinates."""
+READABLE_BYTES = 128 * 1024 * 1024
+"""At most this much of decrypted updates stays in memory. Each is read to check, to add and to score it."""
 KNOWN_FAULTS = 1 << 16
 """The faults of this many updates are remembered, which is more than a round can have."""
 
@@ -181,7 +187,8 @@ class LearningEngine:
         self._steps = steps
         self.task = task
         self.genesis = genesis
-        self._updates = UpdateEngine(genesis, reader)
+        self._reader = reader or PayloadReader(genesis)
+        self._updates = UpdateEngine(genesis, self._reader)
         self.coding = UpdateCoding(genesis)
         self._models = models
         self._load_payload = load_payload
@@ -203,7 +210,9 @@ class LearningEngine:
         self._entries: ByteBoundedMemo[Entries | None] = ByteBoundedMemo(
             min(cache_bytes, ENTRIES_BYTES), lambda entries: sum(each.nbytes for each in entries or ()), minimum=0
         )
-        self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], minimum=0)
+        self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(
+            min(cache_bytes // 2, READABLE_BYTES), lambda item: item[0], minimum=0
+        )
         self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
 
     def hold(self, vector: Vector) -> Vector:
@@ -341,7 +350,26 @@ class LearningEngine:
             self._optimizer_state.put(digest, aggregated.vectors[digest])
         return result
 
-    def build_round(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> Aggregated:
+    def list_summands(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> list[Summand]:
+        """Return what workers can add for ``build_round``. That is nothing if it knows its result already."""
+        inputs = get_inputs(body)
+        return (
+            [] if _name_round(inputs, parent, restart) in self._built else self._updates.list_summands(params, inputs)
+        )
+
+    def compute_peaks(self, summands: Sequence[Summand]) -> Vector:
+        """Return each coordinate's largest magnitude in some of a round's updates. **Raises** like ``build_round``."""
+        with self._updates.reading_rows(summands, self._read_update) as rows:
+            return compute_peaks(rows)
+
+    def compute_partial_sum(self, summands: Sequence[Summand], peaks: Sequence[Vector]) -> Float64s:
+        """Return the exact sum of these updates, given the peaks of all workers. **Raises** like ``build_round``."""
+        with self._updates.reading_rows(summands, self._read_update) as rows:
+            return compute_partial_sum(rows, peaks)
+
+    def build_round(
+        self, params: ChainParams, body: Body, parent: Header, *, restart: bool, sums: PartialSums | None = None
+    ) -> Aggregated:
         """Return the model that a round's updates make from the block ``parent``, and store nothing.
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
@@ -350,8 +378,6 @@ class LearningEngine:
         is faulty.
         """
         inputs = get_inputs(body)
-        described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
-        key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()
 
         def compute() -> Aggregated:
             self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
@@ -359,13 +385,13 @@ class LearningEngine:
             if not inputs:
                 return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
             state = get_optimizer_state(params, parent, restart=restart)
-            sources = Sources(self._read_update, self._load_optimizer_vector, body.unmasking)
+            sources = Sources(self._read_update, self._load_optimizer_vector, body.unmasking, sums)
             with spread():
                 built = self._updates.aggregate(params, inputs, model, state, sources)
             waiting = {name: self.hold(each) for name, each in built.vectors.items() if name != built.result.model}
             return replace(built, vectors=built.vectors | waiting)
 
-        return self._built.get(key, compute)
+        return self._built.get(_name_round(inputs, parent, restart), compute)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models and steps except these."""
@@ -375,7 +401,13 @@ class LearningEngine:
         self._certified.drop(lambda key: key not in digests)
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
-        """Evict these updates."""
+        """Evict these updates, and the secrets that deleted reading keys have opened."""
+        self._reader.drop_old_sessions()
         self._checked.drop(lambda key: key in updates)
         self._faults.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)
+
+
+def _name_round(inputs: Sequence[WeightedUpdate], parent: Header, restart: bool) -> bytes:
+    described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
+    return hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.chain_followers import Follower
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.scheduler import Scheduler
 from flobc.protocol.blocks import Block, Header
-from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
+from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state_proofs import read_state_proof
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import Certificate
 
@@ -24,14 +26,16 @@ class LightFollower(Follower):
 
     It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
     an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
-    certified by a quorum of the validators in force, and the core state must match the digest in the header.
+    certified by a quorum of the validators in force, and must prove the part of the state that the follower takes:
+    that of ``keys``, or of all trainers if there are none (CHAIN-47).
     ``on_block`` is called with the state after each block.
 
     Trainers use this follower. They may not write to the log, so ``publish`` passes their requests to
     ``on_publish``. Validators read them from the updates topic.
     """
 
-    def __init__(self, genesis: Genesis, ledger: LedgerPeer, scheduler: Scheduler) -> None:
+    def __init__(self, genesis: Genesis, ledger: LedgerPeer, scheduler: Scheduler, keys: Sequence[bytes] = ()) -> None:
+        self._keys = keys
         self.state = build_initial_state(genesis)
         self.on_block: Callable[[ChainState], None] = lambda _: None
         self.on_publish: Callable[[bytes], None] = lambda _: None
@@ -87,12 +91,13 @@ class LightFollower(Follower):
 
     def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
         """Verify a block and pass it to the loop. **Raises** VerificationError, TransientError."""
-        data = self._ledger.get_state(block.header.state)
-        if data is None:
+        proof = self._ledger.get_state_proof(block.header.state, self._keys)
+        if proof is None:
             raise TransientError(f"the ledger does not have the state of block {block.height} yet", RETRY_S)
-        core = decode_state(data, block.header.state)
+        core = read_state_proof(proof, block.header, self._keys)
         accept(block.header, block.certificate)
-        state = self._client.build_state(block, core)
+        unseen = proof.summary.num_trainers - len(core.trainers)
+        state = replace(self._client.build_state(block, core), unseen_trainers=unseen)
         self._scheduler.post(lambda: self._move(state))
 
     def _move(self, state: ChainState) -> None:

@@ -3,15 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import NamedTuple
 
 from flobc.errors import NotFoundError, PayloadFault
 from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import LazyChunks, Payload, ReadingStores
 from flobc.protocol.encoding import tagged
-from flobc.protocol.encryption import compute_tag, encode_keys, encrypt_chunk, is_right_secret, open_box, unwrap_secret
+from flobc.protocol.encryption import (
+    UpdateKeys,
+    compute_check,
+    compute_tag,
+    derive_update_secret,
+    encode_keys,
+    encrypt_chunk,
+    open_box,
+    split_keys,
+    unwrap_secret,
+)
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import compute_update_id
+from flobc.protocol.params import MAX_TRAINERS
+
+_SESSION_CONTEXT_BYTES = 64
+"""The context of a session is the beginning of that of its updates: the chain and the trainer."""
+
+_encode_boxes = lru_cache(maxsize=MAX_TRAINERS)(encode_keys)
 
 
 def encrypt_chunks(
@@ -26,9 +44,13 @@ def encrypt_chunks(
     key = trainer.derive_secret(tagged("Content", context))
     places = range(len(chunks))
     content = b"".join(for_each(places, lambda index: compute_tag(key, index, chunks[index])))
-    secret = trainer.derive_secret(context + content)
+    nonce = trainer.derive_secret(tagged("Nonce", context + content))
+    owner = context[:_SESSION_CONTEXT_BYTES]
+    session = trainer.derive_secret(tagged("Session", owner + b"".join(recipients)))
+    secret = derive_update_secret(session, context, nonce)
+    keys = UpdateKeys(nonce, compute_check(secret, context), _encode_boxes(session, owner, tuple(recipients)))
     encrypted = for_each(places, lambda index: encrypt_chunk(secret, context, index, chunks[index]))
-    return (encode_keys(secret, context, recipients), *encrypted)
+    return (b"".join(keys), *encrypted)
 
 
 def build_context(chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
@@ -40,6 +62,15 @@ def get_context(payload: Payload) -> bytes:
     """Return the context with which a payload's trainer must have encrypted it."""
     header = payload.header
     return build_context(header.chain, header.trainer, header.base_height, header.k)
+
+
+class _Session(NamedTuple):
+    """A trainer's session secret, with the ``boxes`` from which the key ``reader`` took it for these ``recipients``."""
+
+    secret: bytes
+    boxes: bytes
+    recipients: tuple[bytes, ...]
+    reader: bytes
 
 
 class PayloadReader:
@@ -61,6 +92,7 @@ class PayloadReader:
         self._keys = list(keys)
         self._secrets = {} if secrets is None else secrets
         self._stores = stores
+        self._sessions: dict[bytes, _Session] = {}
 
     def read(self, payload: Payload, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the chunks of an update as its trainer encoded them.
@@ -79,38 +111,50 @@ class PayloadReader:
 
     def find_secret(self, payload: Payload, recipients: Sequence[bytes] = ()) -> bytes:
         """Return the secret of an encrypted update. **Raises** PayloadFault, NotFoundError; see ``read``."""
-        keys = payload.chunks[0] if payload.chunks else b""
+        keys = split_keys(payload.chunks[0] if payload.chunks else b"")
         context = get_context(payload)
-        if recipients:
-            secret = self._unwrap(keys, context, recipients)
-        else:
-            known = self._secrets.get(compute_update_id(payload.header))
-            if known is not None and is_right_secret(keys, context, known):
-                return known
-            secret = open_box(keys, context, self._list_keys(), self._genesis.validators)
-        if secret is None:
+        known = None if recipients else self._secrets.get(compute_update_id(payload.header))
+        if known is not None and compute_check(known, context) == keys.check:
+            return known
+        session = self._find_session(keys.boxes, context[:_SESSION_CONTEXT_BYTES], tuple(recipients))
+        if session is None:
             update = compute_update_id(payload.header).hex()[:12]
             raise NotFoundError(
                 f"Update {update} is encrypted, and there is no key for it; use the secrets that one of the chain's "
                 "validators has stored."
             )
+        secret = derive_update_secret(session, context, keys.nonce)
+        if compute_check(secret, context) != keys.check:
+            raise PayloadFault("bad_keys", "the update names another secret than the validators got")
         if self._stores is not None and self._stores.secrets is not None:
             self._stores.secrets.put(payload.header, secret)
         return secret
 
+    def drop_old_sessions(self) -> None:
+        """Forget the session secrets whose reading key was deleted (PRIV-7)."""
+        if self._stores is not None and self._sessions:
+            kept = {key.public_key for key in self._list_keys()}
+            self._sessions = {owner: item for owner, item in self._sessions.copy().items() if item.reader in kept}
+
     def _list_keys(self) -> list[Identity]:
-        """Return all keys. They are loaded again for each update, because a deleted key must not stay in memory."""
+        """Return all keys. They are loaded again each time, because a deleted key must not stay in memory."""
         return [*([] if self._stores is None else self._stores.keys.load()), *self._keys]
 
-    def _unwrap(self, keys: bytes, context: bytes, recipients: Sequence[bytes]) -> bytes | None:
+    def _find_session(self, boxes: bytes, owner: bytes, recipients: tuple[bytes, ...]) -> bytes | None:
         """Return the secret in the own box, or None if there is no key for it. **Raises** PayloadFault."""
-        reader = next((key for key in self._list_keys() if key.public_key in recipients), None)
-        if reader is None:
-            return None
-        secret = unwrap_secret(keys, context, recipients, reader)
-        if secret is None:
-            raise PayloadFault("bad_keys", "the trainer did not give the same secret to every validator")
-        return secret
+        known = self._sessions.get(owner)
+        if known is not None and known.boxes == boxes and recipients in ((), known.recipients):
+            return known.secret
+        for reader in self._list_keys():
+            secret = None
+            if not recipients:
+                secret = open_box(boxes, owner, [reader], self._genesis.validators)
+            elif reader.public_key in recipients and not (secret := unwrap_secret(boxes, owner, recipients, reader)):
+                raise PayloadFault("bad_keys", "the trainer did not give the same secret to every validator")
+            if secret is not None:
+                self._sessions[owner] = _Session(secret, boxes, recipients, reader.public_key)
+                return secret
+        return None
 
 
 class _DecryptedChunks(LazyChunks):

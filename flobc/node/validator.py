@@ -66,12 +66,15 @@ from flobc.protocol.roles.duty_types import (
 )
 from flobc.protocol.roles.masking_duties import MaskingRole, build_seed_shares, on_announced, on_endorsed
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
+from flobc.protocol.sync_schemes import get_timer_ms
 
 ASSESSMENT_EVALUATIONS = 4
 """On the virtual clock, an assessment takes as long as this many evaluations: one is real, and training costs three."""
 
 T = TypeVar("T")
 
+FEW_VOTES = 64
+"""Fewer votes wait for the running scoring jobs. More are worth a record, and the jobs may never cease."""
 RETRY_MS = 1_000
 """After this time, a job that lacked a model or payload is tried again."""
 
@@ -112,7 +115,6 @@ class ValidatorNode:
         self._running: Counter[str] = Counter()
         self._asked: tuple[rules.ValidatorRole | None, ChainState | None] = (None, None)
         self._round_opened_ms = self._clock.now_ms
-        self._held_since_ms: int | None = None
         if isinstance(self._follower, LogFollower):
             self._follower.on_commit.append(lambda _: self.on_commit())
             self._follower.on_refused.append(lambda step: self.on_refused(step.record))
@@ -122,7 +124,7 @@ class ValidatorNode:
     @property
     def held_updates(self) -> int:
         """The number of complete updates that an open or future round can use."""
-        return len(self._role.headers)
+        return len(self._role.updates.headers)
 
     @property
     def _state(self) -> ChainState:
@@ -131,6 +133,7 @@ class ValidatorNode:
     def on_payloads(self, headers: Sequence[UpdateHeader]) -> None:
         """Register updates whose payloads are complete."""
         self._role = rules.on_payloads_complete(self._role, self._state, headers)
+        self.wake()
 
     def on_announcement(self, record: Announcement) -> None:
         """Register that a trainer leaves, returns or has a new masking key. It enters the log when it applies."""
@@ -166,19 +169,18 @@ class ValidatorNode:
 
         Return whether the state changed. The caller must then call ``step`` again.
 
-        ``step`` runs after every event. Role and state are immutable. If both are the same objects as last time, there
-        is nothing new to do.
+        ``step`` runs after every event. If role and state are the same objects as last time, and nothing has called
+        ``wake``, there is nothing new to do.
         """
         if self._role is self._asked[0] and self._state is self._asked[1]:
             return False
-        self._role = rules.forget_logged(self._role, self._state)
         role, state = self._asked = (self._role, self._state)
         self._drop_old_keys(find_oldest_number(state, self._key))
         if any(self._perform(duty) for duty in rules.get_first_duties(role, state)):
             return True
         self._score(rules.find_scoring_duties(role, state))
-        may_vote = not self._waits_with_votes(len(role.unlogged)) and not self._holds_votes()
-        return any(self._perform(duty) for duty in rules.get_last_duties(role, state, may_vote=may_vote))
+        may_vote, lists = self._plan_votes()
+        return any(self._perform(duty) for duty in rules.get_last_duties(role, state, may_vote=may_vote, lists=lists))
 
     def _perform(self, duty: Duty) -> bool:
         scorer = self._scorer
@@ -186,31 +188,29 @@ class ValidatorNode:
         if isinstance(duty, Publish):
             return self._publish(duty.message)
         if isinstance(duty, EvaluateBase):
-            self._start(
-                [("evaluate", duty.height)], lambda: scorer.evaluate(duty), durations.evaluate_ms, self._on_base
-            )
+            self._start(("evaluate", duty.height), lambda: scorer.evaluate(duty), durations.evaluate_ms, self._on_base)
         elif isinstance(duty, Assess):
             scoring = duty.scoring
             self._start(
-                [("assess", scoring.height, scoring.number)],
+                ("assess", scoring.height, scoring.number),
                 lambda: scorer.assess(duty),
                 durations.score_ms * ASSESSMENT_EVALUATIONS,
                 lambda measurement: self._on_measurement(scoring.height, scoring.number, measurement),
             )
         elif isinstance(duty, OpenBoxes):
-            self._start([("open", duty.masked.digest)], lambda: self._open_boxes(duty), 1, self._on_shares)
+            self._start(("open", duty.masked.digest), lambda: self._open_boxes(duty), 1, self._on_shares)
         elif isinstance(duty, Aggregate):
             height = duty.closed.height
             parent = self._state.head.header
             self._start(
-                [("aggregate", height)],
+                ("aggregate", height),
                 lambda: scorer.aggregate(duty.closed, parent),
                 durations.aggregate_ms,
                 lambda result: self._on_result(height, result),
             )
         elif isinstance(duty, ForgetUpdates):
             # One job at a time, however many requests arrive: each reads all secrets and payloads.
-            self._start([("forget",)], self._forget_updates, 0, lambda _: self._on_forgotten(duty.number))
+            self._start(("forget",), self._forget_updates, 0, lambda _: self._on_forgotten(duty.number))
         elif isinstance(duty, RunTimer):
             self._run_timer(duty)
         return False
@@ -218,28 +218,33 @@ class ValidatorNode:
     def _score(self, duties: Iterator[ScoreUpdate]) -> None:
         """Start as many scoring jobs as the scorer accepts. Updates that arrive later form the next batch."""
         scorer = self._scorer
-        waiting = (duty for duty in duties if ("score", duty.update) not in self._busy)
-        while self._running["score"] < scorer.max_jobs:
-            batch = list(itertools.islice(waiting, scorer.batch_size))
-            if not batch:
-                break
-            elapsed_ms = self._clock.now_ms - self._round_opened_ms
+        taken = list(itertools.islice(duties, (scorer.max_jobs - self._running["score"]) * scorer.batch_size))
+        self._role.updates.start_scoring(duty.update for duty in taken)
+        elapsed_ms = self._clock.now_ms - self._round_opened_ms
+        for first in range(0, len(taken), scorer.batch_size):
+            batch = taken[first : first + scorer.batch_size]
             self._start(
-                [("score", duty.update) for duty in batch],
+                ("score", *(duty.update for duty in batch)),
                 functools.partial(scorer.score, batch, elapsed_ms),
                 self._durations.score_ms * len(batch) if self._state.params.scoring.mode == "alone" else 1,
                 functools.partial(self._on_votes, batch),
+                functools.partial(self._on_votes, batch, [None] * len(batch)),
             )
 
     def _start(
-        self, keys: Sequence[tuple[object, ...]], work: Callable[[], T], duration_ms: int, done: Callable[[T], None]
+        self,
+        key: tuple[object, ...],
+        work: Callable[[], T],
+        duration_ms: int,
+        done: Callable[[T], None],
+        failed: Callable[[], None] | None = None,
     ) -> None:
-        """Start a job unless it is already running. If something that it needs is missing, try again later."""
-        if not self._busy.isdisjoint(keys):
+        """Start a job unless it is already running. If it lacks something, call ``failed``, or else try again later."""
+        if key in self._busy:
             return
-        kind = str(keys[0][0])
+        kind = str(key[0])
         height = self._state.height
-        self._busy.update(keys)
+        self._busy.add(key)
         self._running[kind] += 1
 
         def attempt() -> T | FlobcError:
@@ -250,7 +255,7 @@ class ValidatorNode:
 
         def finish(result: T | FlobcError) -> None:
             self._running[kind] -= 1
-            self._release(keys)
+            self._release(key)
             if not isinstance(result, FlobcError):
                 done(result)
                 return
@@ -259,9 +264,12 @@ class ValidatorNode:
                 logger.info("could not %s before block %d was certified: %s", kind, height + 1, result)
             else:
                 logger.warning("%s", result)
-            self._put_off(*keys)
+            if failed is None:
+                self._put_off(key)
+            else:
+                failed()
 
-        virtual_ms = self._durations.draw(duration_ms, self._key.hex(), *keys[0])
+        virtual_ms = self._durations.draw(duration_ms, self._key.hex(), *key[:2])
         self._clock.submit(kind, attempt, virtual_ms, finish)
 
     def wake(self) -> None:
@@ -284,18 +292,21 @@ class ValidatorNode:
         self._role = rules.on_evaluated(self._role, base)
 
     def _on_votes(self, batch: list[ScoreUpdate], votes: list[Vote | None]) -> None:
-        for duty, vote in zip(batch, votes, strict=True):
-            if vote is None:
-                self._put_off(("score", duty.update))
-        self._role = rules.on_scored(self._role, [vote for vote in votes if vote is not None])
+        self._role = rules.on_scored(self._role, [vote for vote in votes if vote is not None], self._clock.now_ms)
+        if missing := [duty.update for duty, vote in zip(batch, votes, strict=True) if vote is None]:
+            self._clock.call_later(RETRY_MS, lambda: self._score_again(missing))
 
-    def _put_off(self, *keys: tuple[object, ...]) -> None:
-        """Mark these jobs as running for a while, so that they are not retried at once."""
-        self._busy.update(keys)
-        self._clock.call_later(RETRY_MS, lambda: self._release(keys))
+    def _score_again(self, updates: list[bytes]) -> None:
+        self._role.updates.score_again(updates)
+        self.wake()
 
-    def _release(self, keys: Sequence[tuple[object, ...]]) -> None:
-        self._busy.difference_update(keys)
+    def _put_off(self, key: tuple[object, ...]) -> None:
+        """Mark a job as running for a while, so that it is not retried at once."""
+        self._busy.add(key)
+        self._clock.call_later(RETRY_MS, lambda: self._release(key))
+
+    def _release(self, key: tuple[object, ...]) -> None:
+        self._busy.discard(key)
         self.wake()  # votes may have waited for this job
 
     def _on_measurement(self, height: int, number: int, measurement: Measurement) -> None:
@@ -319,8 +330,6 @@ class ValidatorNode:
     def _publish(self, message: Record) -> bool:
         follower = self._follower
         if isinstance(message, VoteBatch):
-            if self._waits_with_votes(len(message.votes)):
-                return False
             mark("voted", self._state.core.height + 1)
         elif follower.is_waiting(type(message), message.trainer if isinstance(message, Presence) else b""):
             return False
@@ -345,28 +354,38 @@ class ValidatorNode:
             message = sign(message, self._identity)
         return follower.publish(encode_record(message))
 
-    def _waits_with_votes(self, votes: int) -> bool:
-        """Return whether to delay the next batch of votes (ROUND-5).
+    def _plan_votes(self) -> tuple[bool, bool]:
+        """Return whether to send a batch of votes now, and whether it lists updates that the log lacks (ROUND-21)."""
+        role = self._role
+        state = self._state
+        updates = role.updates
+        updates.compare(state, self._key)
+        will_grow = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
+        if not updates.unlogged or self._follower.is_waiting(VoteBatch):
+            return False, False
+        delay_ms = self._follower.vote_delay_ms
+        if delay_ms is None:
+            return not will_grow and rules.are_votes_due(role, state), True
+        if rules.has_timer_expired(role, state):
+            return True, True
+        turn = rules.find_turn(state, self._key)
+        if updates.unlisted and self._has_passed(next(iter(updates.unlisted.values())) + (turn + 1) * delay_ms):
+            return True, True
+        # Near the deadline, a dishonest validator could close the round while an honest one still holds its votes.
+        has_listed = len(updates.unlogged) > len(updates.unlisted)
+        if has_listed and self._has_passed(
+            self._round_opened_ms + (get_timer_ms(state.params.sync, state.round_view) or 0) // 2
+        ):
+            return True, turn == 0
+        return not will_grow and rules.are_votes_due(role, state, lists=turn == 0), turn == 0
 
-        Only one batch is sent at a time. A batch that is not full waits until no update is being scored.
-        """
-        is_full = votes >= self._state.params.max_votes_per_batch
-        return self._follower.is_waiting(VoteBatch) or (not is_full and self._running["score"] > 0)
-
-    def _holds_votes(self) -> bool:
-        """Return whether to hold votes on which the round cannot depend yet, so that the log gets fewer batches.
-
-        They wait for a limited time, because other validators may have judged other updates.
-        """
-        limit_ms = self._follower.vote_delay_ms
-        if not self._role.unlogged or rules.are_votes_due(self._role, self._state):
-            self._held_since_ms = None
-            return False
-        if self._held_since_ms is None:
-            self._held_since_ms = self._clock.now_ms
-            if limit_ms is not None:
-                self._clock.call_later(limit_ms, self.wake)
-        return limit_ms is None or self._clock.now_ms < self._held_since_ms + limit_ms
+    def _has_passed(self, time_ms: int) -> bool:
+        """Return whether the clock has reached this time. If not, the duties are derived again when it has."""
+        left_ms = time_ms - self._clock.now_ms
+        if left_ms > 0 and (key := ("wake", time_ms)) not in self._busy:
+            self._busy.add(key)
+            self._clock.call_later(left_ms, lambda: self._release(key))
+        return left_ms <= 0
 
     def _create_key(self, number: int) -> bytes:
         if self._reading is None:

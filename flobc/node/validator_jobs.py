@@ -8,11 +8,13 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 
+import numpy as np
+
 from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric
 from flobc.learning.task_api.task import Evaluation, Examples, Vector
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
-from flobc.node.joint_score_measurement import References, assess
+from flobc.node.joint_score_measurement import References, assess, find_directions
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
@@ -82,10 +84,22 @@ class LocalScorer:
                 self._metric_failure = str(error)
         return evaluate_many(task, [model], self._shard)[0], math.nan
 
-    def assess(self, duty: Assess) -> Measurement:
-        """Return the measurement for a pass of joint scoring (JOINT-3)."""
+    def find_directions(self, duty: Assess) -> list[Vector]:
+        """Return the directions with which a pass compares the updates."""
+        scoring = duty.scoring
+        built = self._engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
+        return find_directions(self._engine, duty, self._references, built)
+
+    def assess(self, duty: Assess, cosines: list[list[float]] | None = None) -> Measurement:
+        """Return the measurement for a pass of joint scoring (JOINT-3). Workers may have computed its ``cosines``."""
         with self._engine.assessing:
-            return assess(self._engine, duty, self._references, self._evaluate_model)
+            return assess(
+                self._engine,
+                duty,
+                self._references,
+                self._evaluate_model,
+                None if cosines is None else np.array(cosines),
+            )
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from flobc.errors import DataError
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block, CertifiedHeader
+from flobc.protocol.consensus.state_proofs import StateProof
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
@@ -21,6 +22,15 @@ MAX_PAGE = 1_000
 """The most blocks that a ledger lists at once."""
 MAX_STUDY_BYTES = 1 << 24
 """The largest ``study.json`` that is read. Its proposal and its consents have at most 2 MB each."""
+
+
+class TrainerNotice(NamedTuple):
+    """What a ledger has noticed about a trainer; see ``flobc.analysis.problem_notices``. Nothing proves it."""
+
+    trainer: bytes
+    kind: str
+    cause: str
+    message: str
 
 
 class ModelSource(Protocol):
@@ -56,6 +66,12 @@ class LedgerPeer(ModelSource, Protocol):
 
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None."""
+
+    def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
+        """Return what the state with this digest has about ``keys``, or None. The caller must check it (CHAIN-47)."""
+
+    def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
+        """Return the replica's notices about these trainers."""
 
     def get_best(self) -> BestModel | None:
         """Return the headers that name the best model, or None. The caller must check them."""

@@ -28,6 +28,7 @@ from flobc.protocol.messages import (
     compute_update_id,
     verify_header,
 )
+from flobc.protocol.parameter_fields import compute_lower_median
 
 NO_DIGEST = bytes(32)
 NO_PASSES = merkle_root([])
@@ -179,6 +180,7 @@ class Header:
     - ``closing``: why the round closed.
     - ``backstop``: whether the block takes a shorter step than usual (JOINT-9).
     - ``passes_root``: the Merkle root of the passes of joint scoring.
+    - ``summary``: the digest with which a trainer checks its own part of the state (CHAIN-47).
     - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
       is empty if there were none.
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
@@ -208,6 +210,7 @@ class Header:
     metric: I64 | None
     backstop: Backstop = Backstop.NONE
     passes_root: Digest = NO_PASSES
+    summary: Digest = NO_DIGEST
     rule: str = ""
     optimizer: OptimizerState = OptimizerState()
     model_step: Digest | None = None
@@ -250,7 +253,24 @@ class Body:
     passes: tuple[ScoringPass, ...] = ()
     unmasking: Unmasking | None = None
 
-    @property
+    @functools.cached_property
+    def updates(self) -> frozenset[bytes]:
+        """The ids of the decided updates."""
+        return frozenset(item.update for item in self.decisions)
+
+    @functools.cached_property
+    def arrivals_ms(self) -> tuple[int, ...]:
+        """When each trainer's first update arrived after the start of the round, by the trainer's key (SYNC-15).
+
+        The arrival time of an update is the lower median of the times in its votes.
+        """
+        first: dict[bytes, int] = {}
+        for decision, counted in zip(self.decisions, self.votes, strict=True):
+            found_ms = compute_lower_median([vote.elapsed_ms for vote in counted.votes])
+            first[decision.trainer] = min(found_ms, first.get(decision.trainer, found_ms))
+        return tuple(first[trainer] for trainer in sorted(first))
+
+    @functools.cached_property
     def scored(self) -> list[int]:
         """The positions of the scored decisions. A ``Measurement`` has one score for each of them.
 

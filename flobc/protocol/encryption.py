@@ -1,12 +1,14 @@
 """Encrypt payloads so that only the validators of a chain can read them (PRIV-1..PRIV-5).
 
-**Theory of operation.** A trainer draws a secret for each update and encrypts the chunks with it. One more chunk, the
-*keys*, holds the secret for each validator, in a box that only this validator can open.
+**Theory of operation.** A trainer has one *session secret* for as long as the validators' reading keys stay the same.
+The first chunk of each payload, the *keys*, holds it for each validator, in a box that only this validator can open.
+The update's own secret follows from the session secret and a nonce, and encrypts the other chunks. An auditor who gets
+the secret of one update learns nothing about another.
 
 All validators must read the same bytes. Otherwise one of them could neither score the update nor compute the next
 model. So the boxes contain no randomness: the secret determines all of them. A validator that has opened one box knows
 the secret, computes all boxes again, and sees whether another validator got a wrong one. Then the update is faulty for
-all validators.
+all validators. This takes one key agreement for each validator, but only once in a session.
 
 The encryption needs no checksum of its own, because the Merkle root that the trainer signed covers the encrypted
 chunks.
@@ -20,6 +22,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -32,22 +35,22 @@ SECRET_BYTES = 32
 
 
 @dataclass(frozen=True)
-class UpdateKeys:
-    """The first chunk of an encrypted payload: a public point, and one box for each recipient (PRIV-6)."""
+class Boxes:
+    """A secret in transit: a public point, and one box for each recipient (PRIV-6)."""
 
     point: Digest
     boxes: tuple[Digest, ...]
 
 
 def encode_keys(secret: bytes, context: bytes, recipients: Sequence[bytes]) -> bytes:
-    """Return the keys chunk, with a box that contains ``secret`` for each public key in ``recipients`` (PRIV-2).
+    """Return encoded ``Boxes``, with a box that contains ``secret`` for each public key in ``recipients`` (PRIV-2).
 
-    ``context`` identifies the update. Keys that were copied from another update are therefore invalid.
+    ``context`` names chain and trainer. Boxes that were copied from another trainer are therefore invalid.
     """
     scalar = _derive("BoxScalar", secret + context)
     point = compute_point(scalar)
     boxes = tuple(_mask(secret, agree_with(recipient, scalar), point, recipient) for recipient in recipients)
-    return encode(UpdateKeys(point, boxes))
+    return encode(Boxes(point, boxes))
 
 
 def unwrap_secret(keys: bytes, context: bytes, recipients: Sequence[bytes], reader: Identity) -> bytes | None:
@@ -56,17 +59,17 @@ def unwrap_secret(keys: bytes, context: bytes, recipients: Sequence[bytes], read
     ``reader`` must be one of the ``recipients``.
     """
     try:
-        update_keys = decode(UpdateKeys, keys)
+        decoded = decode(Boxes, keys)
     except RemoteProtocolError:
         return None
-    shared = reader.agree(update_keys.point)
-    if shared is None or len(update_keys.boxes) != len(recipients):
+    shared = reader.agree(decoded.point)
+    if shared is None or len(decoded.boxes) != len(recipients):
         return None
-    boxes = list(zip(recipients, update_keys.boxes, strict=True))
+    boxes = list(zip(recipients, decoded.boxes, strict=True))
     _, own = boxes.pop(recipients.index(reader.public_key))
-    secret = _mask(own, shared, update_keys.point, reader.public_key)
+    secret = _mask(own, shared, decoded.point, reader.public_key)
     # If the point is right, so is the box that gave the secret. Checking it would take another key agreement.
-    others = encode(UpdateKeys(update_keys.point, tuple(box for _, box in boxes)))
+    others = encode(Boxes(decoded.point, tuple(box for _, box in boxes)))
     return secret if is_secret_of(others, context, [key for key, _ in boxes], secret) else None
 
 
@@ -85,24 +88,42 @@ def open_box(
     Use this for updates that a quorum has accepted: it has already checked the boxes of all validators (PRIV-3).
     """
     try:
-        update_keys = decode(UpdateKeys, keys)
+        decoded = decode(Boxes, keys)
     except RemoteProtocolError:
         return None
     for reader in readers:
-        shared = reader.agree(update_keys.point)
+        shared = reader.agree(decoded.point)
         if shared is None:
             return None
         own = validators.index(reader.public_key) if reader.public_key in validators else 0
-        for box in (*update_keys.boxes[own:], *update_keys.boxes[:own]):
-            secret = _mask(box, shared, update_keys.point, reader.public_key)
-            if is_right_secret(keys, context, secret):
+        for box in (*decoded.boxes[own:], *decoded.boxes[:own]):
+            secret = _mask(box, shared, decoded.point, reader.public_key)
+            if decoded.point == compute_point(_derive("BoxScalar", secret + context)):
                 return secret
     return None
 
 
-def is_right_secret(keys: bytes, context: bytes, secret: bytes) -> bool:
-    """Return whether an update was encrypted with ``secret``. The point in its encoded ``keys`` shows this (PRIV-2)."""
-    return keys.startswith(compute_point(_derive("BoxScalar", secret + context)))
+class UpdateKeys(NamedTuple):
+    """The first chunk of an encrypted payload is these parts, one after the other (PRIV-2)."""
+
+    nonce: bytes
+    check: bytes
+    boxes: bytes
+
+
+def split_keys(chunk: bytes) -> UpdateKeys:
+    """Return the parts of a payload's first chunk. If it is too short, so are they."""
+    return UpdateKeys(chunk[:SECRET_BYTES], chunk[SECRET_BYTES : 2 * SECRET_BYTES], chunk[2 * SECRET_BYTES :])
+
+
+def derive_update_secret(session: bytes, context: bytes, nonce: bytes) -> bytes:
+    """Return the secret of the update that ``context`` identifies, from its trainer's session secret."""
+    return _derive("UpdateSecret", session + context + nonce)
+
+
+def compute_check(secret: bytes, context: bytes) -> bytes:
+    """Return the public value by which anyone can tell that an update was encrypted with ``secret`` (PRIV-8)."""
+    return _derive("SecretCheck", secret + context)
 
 
 def compute_tag(key: bytes, index: int, data: bytes) -> bytes:

@@ -52,12 +52,7 @@ def payload_root(chunks: Iterable[bytes]) -> bytes:
 
 def root_of_hashes(hashes: Sequence[bytes]) -> bytes:
     """Return the Merkle root over leaves, given their hashes instead of the leaves themselves."""
-    if not hashes:
-        return EMPTY_ROOT
-    level = list(hashes)
-    while len(level) > 1:
-        level = _parent_level(level)
-    return level[0]
+    return MerkleTree(hashes).root
 
 
 def inclusion_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
@@ -67,18 +62,27 @@ def inclusion_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
     """
     if not 0 <= index < len(leaves):
         raise LocalProtocolError("WIRE-14", f"a leaf index below {len(leaves)}", str(index))
-    return proofs_from_hashes([leaf_hash(leaf) for leaf in leaves])[index]
+    return MerkleTree([leaf_hash(leaf) for leaf in leaves]).prove(index)
 
 
 def proofs_from_hashes(hashes: Sequence[bytes]) -> list[tuple[bytes, ...]]:
     """Return the inclusion proof of every leaf, computed from the hashes of the leaves."""
-    levels = [list(hashes)]
-    while len(levels[-1]) > 1:
-        levels.append(_parent_level(levels[-1]))
-    return [
-        tuple(level[sibling] for height, level in enumerate(levels) if (sibling := index >> height ^ 1) < len(level))
-        for index in range(len(hashes))
-    ]
+    return list(map(MerkleTree(hashes).prove, range(len(hashes))))
+
+
+class MerkleTree:
+    """All levels of the tree over the hashes of some leaves, for many proofs."""
+
+    def __init__(self, hashes: Sequence[bytes]) -> None:
+        self._levels = [list(hashes)]
+        while len(self._levels[-1]) > 1:
+            self._levels.append(_parent_level(self._levels[-1]))
+        self.root = self._levels[-1][0] if hashes else EMPTY_ROOT
+
+    def prove(self, index: int) -> tuple[bytes, ...]:
+        """Return the sibling hashes from the leaf at ``index`` up to the root."""
+        levels = enumerate(self._levels)
+        return tuple(level[sibling] for height, level in levels if (sibling := index >> height ^ 1) < len(level))
 
 
 def verify_inclusion(leaf: bytes, index: int, size: int, proof: Sequence[bytes], root: bytes) -> bool:

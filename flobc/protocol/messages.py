@@ -192,15 +192,41 @@ class BaseReport:
 
 
 @dataclasses.dataclass(frozen=True)
+class Verdict:
+    """A vote without its update. Unless updates are scored alone, most votes of a validator have the same one."""
+
+    score: I32
+    fault: Fault
+    elapsed_ms: U32
+
+
+@dataclasses.dataclass(frozen=True)
+class Ballot:
+    """Votes on the list of updates with the digest ``update_list`` (ROUND-20).
+
+    ``choices`` has one byte for each place of the list: the number of a verdict, counted from 1, or 0 for no vote.
+    """
+
+    update_list: Digest
+    verdicts: tuple[Verdict, ...]
+    choices: bytes
+
+    def get_verdict(self, place: int) -> Verdict | None:
+        """Return the verdict on the update at this place of the list, or None if there is none."""
+        choice = self.choices[place] if place < len(self.choices) else 0
+        return self.verdicts[choice - 1] if 0 < choice <= len(self.verdicts) else None
+
+
+@dataclasses.dataclass(frozen=True)
 class VoteBatch(Signed):
-    """One validator's new votes and its report on the current model, with the update headers that the log lacks."""
+    """One validator's new votes and its report on the current model. ``headers`` lists updates that the log lacks."""
 
     SENDER = "validator"
     chain: Digest
     validator: Key
     report: BaseReport | None
     headers: tuple[UpdateHeader, ...]
-    votes: tuple[Vote, ...]
+    ballots: tuple[Ballot, ...]
     signature: Signature = NO_SIGNATURE
 
 

@@ -170,5 +170,5 @@ def compute_lower_median(values: Sequence[int]) -> int:
 
 
 def count_keys_bytes(validators: int) -> int:
-    """Return the size of an encrypted update's keys: a point, a count, and a box for each validator (PRIV-2)."""
-    return 32 + 4 + 32 * validators
+    """Return the size of an encrypted update's keys: nonce, check, point, count, and a box for each validator."""
+    return 3 * 32 + 4 + 32 * validators

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
-from flobc.protocol.encoding import U8, U16, U32, U64, Key
+from flobc.protocol.encoding import U8, U32, U64, Key
 from flobc.protocol.parameter_fields import CODECS, PPM, WITH_NOISE, CodecName, Condition, declare, unless, when
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import AgreedSize, TrustParams, WeightParams
@@ -42,11 +42,6 @@ MAX_AGREED_SIZES = 2_000
 """Largest number of agreed sizes. Each takes 40 bytes of a plan, which must fit into a log record (WIRE-11)."""
 MAX_KNOWN_TO_DIFFER = 2_000
 """Largest number of trainers that are known to differ. Each takes 32 bytes of a plan, beside the agreed sizes."""
-MAX_VOTES_PER_BATCH = 512
-"""Upper limit of ``max_votes_per_batch``.
-
-A batch of this size, with a header for every vote, takes about half of the largest log record (WIRE-11).
-"""
 MIN_MASKED_UPDATES = 3
 """Fewest updates in a sum of secure aggregation. From a sum of two, each trainer would get the other's update."""
 MAX_VALIDATORS = 1000
@@ -352,9 +347,6 @@ class ChainParams:
     )
     secure_aggregation: bool = declare(
         False, "mask updates, so that only their sum can be read; then no update is scored"
-    )
-    max_votes_per_batch: U16 = declare(
-        64, "largest number of votes in one record", minimum=1, maximum=MAX_VOTES_PER_BATCH, is_option=False
     )
 
 

@@ -11,7 +11,7 @@ from flobc.errors import DataError, OldVersionError, UnknownVersionError
 from flobc.protocol.releases import LAYOUTS, RELEASES
 from flobc.version import __version__
 
-PROTOCOL_VERSION = 11
+PROTOCOL_VERSION = 12
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
 
 PAGE_FORMAT = 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import logging
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 
 from flobc.analysis.absences import CAUSES, compute_attendance
@@ -13,6 +13,7 @@ from flobc.analysis.contribution import Account, ContributionTotals, estimate_bl
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_spent import compute_spending
+from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators
@@ -76,7 +77,7 @@ def name_outcome(decision: Decision) -> str:
     return "accepted" if decision.reason is Reason.ACCEPTED else "unused"
 
 
-def count_notices(meter: Meter, notices: Sequence[Notice]) -> None:
+def count_notices(meter: Meter, notices: Sequence[Notice | TrainerNotice]) -> None:
     """Set the number of notices of each kind."""
     for kind in KINDS:
         meter.set("flobc_notices", sum(notice.kind == kind for notice in notices), kind=kind)
@@ -152,13 +153,13 @@ class TrustGauges:
         tally = ContributionTotals(state.genesis)
         tally.add(itertools.chain.from_iterable(self._accounts))
         values = {item.trainer: item.value for item in tally.rank()}
-        for key, name in itertools.islice(self._trainers.items(), MAX_TRAINERS):
+        for key, name in self._trainers.items():
             self._meter.set("flobc_trainer_contribution", values.get(key, 0.0), trainer=name)
 
     def _count(self, block: Block) -> None:
-        for decision in block.body.decisions:
-            name = self._name(decision.trainer)
-            self._meter.add("flobc_trainer_updates_total", trainer=name, outcome=name_outcome(decision))
+        counts = Counter((self._name(item.trainer), name_outcome(item)) for item in block.body.decisions)
+        for (name, outcome), count in counts.items():
+            self._meter.add("flobc_trainer_updates_total", count, trainer=name, outcome=outcome)
             # This is rare, and ``increase()`` would miss the first one if the counter did not start at 0.
             self._meter.add("flobc_trainer_updates_total", 0, trainer=name, outcome="left_out")
 
@@ -168,8 +169,9 @@ class TrustGauges:
         The name does not change when other trainers join. A number in a sorted list would change. Trainers after
         ``MAX_TRAINERS`` share a name.
         """
-        name = _get_label(self._annotations, key, key.hex()[:_DIGITS])
-        return self._trainers.setdefault(key, name if len(self._trainers) < MAX_TRAINERS else OTHER)
+        if key not in self._trainers and len(self._trainers) < MAX_TRAINERS:
+            self._trainers[key] = _get_label(self._annotations, key, key.hex()[:_DIGITS])
+        return self._trainers.get(key, OTHER)
 
     def _set_quantiles(self, name: str, ordered: Sequence[float]) -> None:
         for quantile in QUANTILES:
@@ -231,7 +233,12 @@ def describe_chain(meter: Meter, state: ChainState) -> None:
         rule=params.aggregation.rule,
         codec=params.codec,
     )
-    meter.set("flobc_round_timeout_seconds", params.sync.round_timeout_ms / 1000)
+    describe_rounds(meter, state)
+
+
+def describe_rounds(meter: Meter, state: ChainState) -> None:
+    """Set the metrics of the configuration that a trainer knows too. It does not know how many others take part."""
+    meter.set("flobc_round_timeout_seconds", state.params.sync.round_timeout_ms / 1000)
     meter.set("flobc_validators", len(state.validators))
     meter.set("flobc_quorum", state.quorum)
 
@@ -302,6 +309,7 @@ class ChainMetrics:
         self._standing = TrustGauges(meter, self._names, annotations)
         self._watch = NoticeWatch(state.params, sites=annotations.sites)
         self._told: set[Kind] = set()
+        self._by_trainer: dict[bytes, list[Notice]] = {}
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._passed_s: float | None = None
         self._last_s: float | None = None
@@ -310,6 +318,11 @@ class ChainMetrics:
         self._describe(state)
         note_height(meter, state.height)
         self._begin_counters()
+
+    def get_notices(self, trainer: bytes) -> list[TrainerNotice]:
+        """Return the notices about a trainer's updates that hold now. Any thread may call this."""
+        notices = self._by_trainer.get(trainer, ())
+        return [TrainerNotice(trainer, item.kind, item.cause, item.describe(self._annotations)) for item in notices]
 
     def _describe(self, state: ChainState) -> None:
         """Describe the configuration and name its validators, if they or the number of trainers have changed."""
@@ -430,8 +443,13 @@ class ChainMetrics:
         absent = compute_attendance(state.params, state.core).list_notices()
         for cause in CAUSES:
             self._meter.set("flobc_trainers_absent", sum(notice.cause == cause for notice in absent), cause=cause)
-        notices = self._watch.list_notices() + absent
-        count_notices(self._meter, notices)
+        notices = self._watch.list_notices()
+        count_notices(self._meter, notices + absent)
+        by_trainer: dict[bytes, list[Notice]] = {}
+        for notice in notices:
+            for key in notice.parties:
+                by_trainer.setdefault(key, []).append(notice)
+        self._by_trainer = by_trainer
         if not self.live:
             return
         general = {notice.kind: notice for notice in notices if not notice.parties}
@@ -448,8 +466,9 @@ class ChainMetrics:
         meter.add("flobc_rounds_closed_total", closing=block.header.closing.name.lower())
         if block.header.backstop is not Backstop.NONE:
             meter.add("flobc_backstops_total", level=block.header.backstop.name.lower())
+        for reason, count in Counter(decision.reason for decision in block.body.decisions).items():
+            meter.add("flobc_updates_decided_total", count, reason=reason.name.lower())
         for decision in block.body.decisions:
-            meter.add("flobc_updates_decided_total", reason=decision.reason.name.lower())
             meter.observe("flobc_update_staleness_rounds", decision.staleness)
         for seal in block.certificate:
             meter.add("flobc_seals_total", validator=self._names[seal.validator])

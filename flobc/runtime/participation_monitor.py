@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from flobc.analysis.problem_notices import Notice, NoticeWatch
 from flobc.analysis.site_table import WINDOW
-from flobc.chain.annotations import Annotations
 from flobc.chain.invitations import find_health_issue
 from flobc.errors import FlobcError
+from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
-from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.runtime.chain_metrics import count_notices
 from flobc.runtime.health_issues import HealthIssues
@@ -46,10 +43,7 @@ class Participation:
         health_issues: HealthIssues,
         scheduler: Scheduler,
         find_nonfinite_value: Callable[[], str | None] = lambda: None,
-        get_block: Callable[[int], Block | None] = lambda _: None,
     ) -> None:
-        self._get_block = get_block
-        self._searched = 0
         self._in_time = -1
         self._name = name
         self._key = key
@@ -141,44 +135,20 @@ class Participation:
         span = compute_quiet_span(state.params.sync)
         if entry.last_accepted_height is not None and entry.last_accepted_height > state.height - span:
             self._refused = False
-            self._searched = state.height  # so that a search that still runs is ignored
             if not self._useless:
                 self._health_issues.clear(self._name)
         elif self._useless or state.height - max(self._begun, entry.admitted_height) < span:
             return
         elif self._published < state.height - span:
-            self._searched = 0  # search at once if it publishes again
             self._health_issues.report(self._name, self._explain_silence(span))
-        elif state.height >= self._searched + span:
-            self._searched = state.height
-            heights = range(max(1, state.height - span + 1), state.height + 1)
-            self._scheduler.submit("examine", partial(self._is_decided, heights), 0, partial(self._on_search, heights))
+        else:
+            self._explain_refusal(span, is_decided=(entry.last_decided_height or 0) > state.height - span)
 
-    def _is_decided(self, heights: range) -> bool | None:
-        """Return whether one of these blocks decides an update of this trainer, or None if that is unknown.
-
-        Trainers follow only headers and states, so this fetches the blocks' bodies. It runs on a worker.
-        """
-        is_complete = True
-        for height in reversed(heights):
-            try:
-                block = self._get_block(height)
-            except FlobcError:
-                return None
-            if block is None:
-                is_complete = False
-            elif any(decision.trainer == self._key for decision in block.body.decisions):
-                return True
-        return False if is_complete else None
-
-    def _on_search(self, heights: range, is_decided: bool | None) -> None:
+    def _explain_refusal(self, span: int, *, is_decided: bool) -> None:
         """Tell a trainer that is rejected from one whose acknowledged updates reach no block at all."""
-        if heights[-1] != self._searched:
-            return
-        span = len(heights)
-        if is_decided is False:
+        if not is_decided:
             cause = "they arrive after their rounds have closed; give it a faster machine or link."
-            if self._in_time >= heights[0] - 1:
+            if self._in_time >= self._height - span:
                 cause = (
                     "Kafka may withhold them from the validators, because they were sent before their rounds ended; "
                     "check that all nodes use the same Kafka, and ask its operator."
@@ -219,6 +189,8 @@ class Participation:
         )
 
 
+MAX_NOTICE_LENGTH = 1_000
+"""Twice the length of any honest notice."""
 REVIEW_MS = 15_000
 """Shortest time between two reviews. It limits the load on the ledgers if rounds are fast."""
 
@@ -226,24 +198,20 @@ REVIEW_MS = 15_000
 class ShareReview:
     """Tells the trainers of this process if their updates are left out again and again, and why.
 
-    Trainers follow only headers and states, which do not say this. So a review fetches the bodies of the last blocks
-    with ``get_block``. It runs on its own thread, because a slow ledger must not delay the training. ``annotations``
-    name only this process's trainers. The methods run on the loop.
+    Only whole blocks show this, and trainers fetch none. So a review asks a ledger with ``list_notices``. It runs on
+    its own thread, because a slow ledger must not delay the training. ``names`` are those of this process's trainers.
+    The methods run on the loop.
     """
 
     def __init__(
         self,
-        client: LightClient,
-        annotations: Annotations,
-        get_block: Callable[[int], Block | None],
+        names: Mapping[bytes, str],
+        list_notices: Callable[[Sequence[bytes]], list[TrainerNotice]],
         scheduler: Scheduler,
         meter: Meter,
     ) -> None:
-        self._watch = NoticeWatch(client.genesis.params, sites=annotations.sites)
-        self._client = client
-        self._annotations = annotations
-        self._names = annotations.names
-        self._get_block = get_block
+        self._names = names
+        self._list_notices = list_notices
         self._scheduler = scheduler
         self._meter = meter
         self._told: set[tuple[bytes, str, str]] = set()
@@ -257,31 +225,25 @@ class ShareReview:
         if self._is_due and height >= self._reviewed + WINDOW // 2:
             self._is_due = False
             self._reviewed = height
-            threading.Thread(target=self._read, args=(height,), name="flobc-review", daemon=True).start()
+            threading.Thread(target=self._read, name="flobc-review", daemon=True).start()
 
-    def _read(self, height: int) -> None:
+    def _read(self) -> None:
         try:
-            self._watch.catch_up(self._client, self._get_block, height)
+            self._scheduler.post(partial(self._tell, self._list_notices(list(self._names))))
         except FlobcError as error:
-            logger.info("cannot read the last blocks to review this trainer's shares, retrying later: %s", error)
-        notices = self._watch.list_notices()
-        self._scheduler.post(lambda: self._finish(notices))
+            logger.info("cannot ask a ledger for this trainer's notices, retrying later: %s", error)
+        self._scheduler.post(lambda: self._scheduler.call_later(REVIEW_MS, self._allow_next))
 
-    def _finish(self, notices: list[Notice]) -> None:
-        own: dict[tuple[bytes, str, str], Notice] = {
-            (key, notice.kind, notice.cause): notice
-            for notice in notices
-            for key in notice.parties
-            if key in self._names
-        }
+    def _tell(self, notices: list[TrainerNotice]) -> None:
+        own = {(item.trainer, item.kind, item.cause): item for item in notices if item.trainer in self._names}
         count_notices(self._meter, list(own.values()))
         for subject, notice in own.items():
             if subject not in self._told:
-                logger.warning("%s", notice.describe(self._annotations))
+                text = "".join(filter(str.isprintable, notice.message[:MAX_NOTICE_LENGTH]))
+                logger.warning("A ledger reports about %s: %s", self._names[notice.trainer], text)
         for key in sorted({key for key, _, _ in self._told} - {key for key, _, _ in own}):
             logger.info("%s has its usual share again", self._names[key])
         self._told = set(own)
-        self._scheduler.call_later(REVIEW_MS, self._allow_next)
 
     def _allow_next(self) -> None:
         self._is_due = True

@@ -16,6 +16,7 @@ import pytest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
+from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.joins_and_equivocation import build_evidence
 from flobc.protocol.consensus.scoring_phase import get_timer_step
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
@@ -132,6 +133,18 @@ def build_header(closed: ClosedRound, model: bytes) -> Header:
     return closed.build_proposal(build_result(closed, model)).header
 
 
+def build_batch(state: ChainState, key: bytes, headers: tuple[UpdateHeader, ...], votes: Iterable[Vote]) -> VoteBatch:
+    """An unsigned batch that lists these headers, without a report."""
+    return VoteBatch(state.chain, key, None, headers, pack_votes(state.core.pending, headers, votes))
+
+
+def read_votes(state: ChainState, batch: VoteBatch) -> list[Vote]:
+    """The votes that a batch has in this state."""
+    return [
+        Vote(update, own.score, own.fault, own.elapsed_ms) for update, own in unpack_votes(state.core.pending, batch)
+    ]
+
+
 def fingerprint(state: ChainState) -> tuple[bytes, bytes, str]:
     """All that a state holds, by value."""
     return encode(state.core), encode(state.head), repr((state.closed, state.scoring))
@@ -189,8 +202,8 @@ class Chain:
         """A batch of one vote, unsigned, with the header."""
         value = score if fault is Fault.NONE else -SCORE_ONE
         vote = Vote(compute_update_id(update), value, fault, elapsed_ms=1)
-        key = self.validators[validator].public_key
-        return VoteBatch(self.state.chain, key, None, (update,) if headers else (), (vote,))
+        batch = build_batch(self.state, self.validators[validator].public_key, (update,), (vote,))
+        return batch if headers else replace(batch, headers=())
 
     def vote(self, validator: int, update: UpdateHeader, score: int = 0, fault: Fault = Fault.NONE) -> bytes:
         return self.say(self.build_vote(validator, update, score, fault), self.validators[validator])

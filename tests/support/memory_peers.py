@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.task import Vector
+from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.stores import (
     BlockStore,
     ModelStore,
@@ -16,6 +17,9 @@ from flobc.ports.stores import (
     StepStore,
 )
 from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.consensus.state import CoreState
+from flobc.protocol.consensus.state_proofs import StateProof, StateTree
+from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis
 
 POLL_S = 0.02
@@ -81,6 +85,15 @@ class MemoryLedgerPeer:
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None."""
         return self._states.get(digest)
+
+    def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
+        """Return what the state with this digest has about ``keys``, or None."""
+        state = self.get_state(digest)
+        return None if state is None else StateTree(decode(CoreState, state)).prove(keys)
+
+    def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
+        """Return no notices."""
+        return []
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, or None. **Shapes**: (D,). **Raises** DataError if it is damaged."""

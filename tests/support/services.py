@@ -289,7 +289,8 @@ class ServiceSimulation:
         ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.open_models(), self.steps)
 
         def build(loop: EventLoop) -> Callable[[], None]:
-            follower = LightFollower(self.genesis, ledger, loop.scheduler)
+            keys = [self.identities[index].public_key for index in indices]
+            follower = LightFollower(self.genesis, ledger, loop.scheduler, keys)
             updates, keeps = self.open_topics().updates, [self.open_storage(index) for index in indices]
             if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
                 return ledger.close  # stopped already

@@ -94,8 +94,7 @@ def replace_atomically(
 
     **Raises** OSError. The temporary file is removed in any case.
     """
-    # Two threads may write the same file at once, so each has its own temporary file. The last one to finish wins.
-    beside = path.with_name(f".{path.name}.{os.getpid()}.{threading.get_ident()}.part")
+    beside = path.with_name(_name_temporary(path.name))
     try:
         with _begin_anyway(beside, begin) as file:
             yield file
@@ -108,6 +107,11 @@ def replace_atomically(
     except BaseException:
         beside.unlink(missing_ok=True)
         raise
+
+
+def _name_temporary(name: str) -> str:
+    # Two threads may write the same file at once, so each has its own temporary file. The last one to finish wins.
+    return f".{name}.{os.getpid()}.{threading.get_ident()}.part"
 
 
 def _begin_anyway(beside: Path, begin: Callable[[Path], IO[bytes]]) -> IO[bytes]:
@@ -163,13 +167,14 @@ class RecycledFiles:
         self._turn = itertools.count(os.getpid())
         self._last_reused = 0
 
-    def write(self, path: Path, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
+    def write(self, path: Path | str, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
         """Write ``pieces`` to ``path``, completely or not at all (see ``replace_atomically``). **Raises** OSError."""
         pieces = list(pieces)
         if sum(map(len, pieces)) < SMALLEST_REUSED_BYTES:
-            write_atomically(path, [b"".join(pieces)], flush=flush)
+            if flush or not _write_quickly(os.fspath(path), pieces):
+                write_atomically(Path(path), [b"".join(pieces)], flush=flush)
             return
-        with replace_atomically(path, flush=flush, begin=self._begin) as file:
+        with replace_atomically(Path(path), flush=flush, begin=self._begin) as file:
             os.ftruncate(file.fileno(), _write_together(file.fileno(), pieces))
 
     def open(self, path: Path | str) -> IO[bytes] | None:
@@ -198,7 +203,7 @@ class RecycledFiles:
         with file:
             return read_open(file, path, limit_bytes)
 
-    def drop(self, path: Path) -> None:
+    def drop(self, path: Path | str) -> None:
         """Delete a file, if it exists."""
         with contextlib.suppress(FileNotFoundError):
             if os.lstat(path).st_size < SMALLEST_REUSED_BYTES:
@@ -223,6 +228,25 @@ class RecycledFiles:
                     return file
             beside.unlink()
         return begin_new(beside)
+
+
+def _write_quickly(path: str, pieces: list[bytes | memoryview]) -> bool:
+    """Try ``write_atomically`` without a flush, and without the objects that take longer than a small file's bytes.
+
+    Return whether that worked. If not, ``write_atomically`` cleans up, and reports the cause.
+    """
+    directory, name = os.path.split(path)
+    beside = os.path.join(directory, _name_temporary(name))
+    try:
+        descriptor = os.open(beside, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o666)
+        try:
+            _write_together(descriptor, pieces.copy())
+        finally:
+            os.close(descriptor)
+        os.replace(beside, path)
+    except OSError:
+        return False
+    return True
 
 
 def _write_together(descriptor: int, pieces: list[bytes | memoryview]) -> int:

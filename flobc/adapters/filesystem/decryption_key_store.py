@@ -39,7 +39,7 @@ class FileReadingKeys:
 
     def _list_numbers(self) -> list[int]:
         try:
-            names = os.listdir(self._directory)  # this runs for each update, and ``glob`` takes ten times as long
+            names = os.listdir(self._directory)  # this runs for each trainer, and ``glob`` takes ten times as long
         except FileNotFoundError:
             return []
         own = [name for name in names if name.startswith(self._prefix) and name.endswith(".key")]
@@ -97,12 +97,15 @@ class FileSecrets:
     def put(self, header: UpdateHeader, secret: bytes) -> None:
         """Store an update's secret."""
         fields = (header.update_id.hex(), header.trainer.hex(), str(header.base_height), secret.hex())
-        path = self._directory / f"{self._prefix}{header.base_height // BASES_PER_FILE:06d}.secrets"
+        path = f"{self._directory}/{self._prefix}{header.base_height // BASES_PER_FILE:06d}.secrets"
         flags = os.O_CREAT | os.O_APPEND | os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC
-        with os.fdopen(os.open(path, flags, _OWNER_ONLY), "ab", buffering=0) as file:
-            line = f"\n{' '.join(fields)}\n".encode()  # the first line break ends an incomplete line
-            if file.write(line) != len(line):
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
+        line = f"\n{' '.join(fields)}\n".encode()  # the first line break ends an incomplete line
+        descriptor = os.open(path, flags, _OWNER_ONLY)
+        try:
+            if os.write(descriptor, line) != len(line):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+        finally:
+            os.close(descriptor)
 
     def flush(self) -> None:
         """Flush all files that have grown since the last call. **Raises** OSError."""

@@ -168,8 +168,8 @@ class FilePayloads:
         self._files = RecycledFiles(directory)
         self._flush = flush
 
-    def _path(self, update: bytes) -> Path:
-        return self._directory / get_payload_name(update)
+    def _path(self, update: bytes) -> str:
+        return f"{self._directory}/{get_payload_name(update)}"  # a Path takes as long as reading a small file
 
     def put(self, update: bytes, payload: Payload) -> None:
         """Store a payload."""
@@ -177,7 +177,7 @@ class FilePayloads:
 
     def get(self, update: bytes) -> Payload | None:
         """Return a payload, or None. **Raises** DataError if its file is damaged."""
-        path = f"{self._directory}/{get_payload_name(update)}"  # a Path takes as long as reading a small file
+        path = self._path(update)
         file = self._files.open(path)
         if file is None:
             return None

@@ -25,12 +25,13 @@ from flobc.adapters.grpc.resumable_downloads import (
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.ports.ledger_client import MAX_STUDY_BYTES
+from flobc.ports.ledger_client import MAX_STUDY_BYTES, TrainerNotice
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.state import compute_state_digest
+from flobc.protocol.consensus.state_proofs import StateProof
 from flobc.protocol.encoding import encode, find_end
 from flobc.protocol.genesis import Genesis, decode_genesis
 from flobc.protocol.joint_scoring import MAX_PASSES
@@ -98,7 +99,7 @@ def require_block_layout(data: bytes) -> None:
     walk.skip(HEADER_BYTES)
     walk.skip_optional(8)
     walk.skip_optional(8)
-    walk.skip(1 + DIGEST_BYTES)  # the backstop and the root of the passes
+    walk.skip(1 + 2 * DIGEST_BYTES)  # the backstop, the root of the passes, and the summary
     walk.skip(walk.count())  # the rule's name
     walk.skip(8)  # the optimiser's steps
     walk.skip(walk.count() * DIGEST_BYTES)
@@ -157,6 +158,8 @@ def _require_passes(walk: _Walk, decisions: int) -> None:
             walk.skip(4 + 8)  # the loss of a constant answer, and the metric
 
 
+MAX_KEYS = 1_500
+"""This many keys fit into one request."""
 DEFAULT_TIMEOUTS = Timeouts()
 
 
@@ -284,6 +287,29 @@ class LedgerClient:
             return state
 
         return self._servers.ask(f"state {digest.hex()[:12]}", attempt)
+
+    def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
+        """Return what the state with this digest has about ``keys``, or None. The caller must check it (CHAIN-47)."""
+        request = ledger_pb2.GetStateProofRequest(digest=digest, keys=keys if len(keys) <= MAX_KEYS else ())
+
+        def attempt(stub: LedgerStub) -> StateProof:
+            data = download_object(partial(stub.GetStateProof, request), self._stream_s, MAX_CHECKPOINT_BYTES)
+            return decode_answer(StateProof, data)
+
+        return self._servers.ask(f"a part of state {digest.hex()[:12]}", attempt)
+
+    def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
+        """Return a server's notices about these trainers."""
+
+        def attempt(stub: LedgerStub) -> list[TrainerNotice]:
+            pages = (trainers[first : first + MAX_KEYS] for first in range(0, len(trainers), MAX_KEYS))
+            return [
+                TrainerNotice(item.trainer, item.kind, item.cause, item.message)
+                for page in pages
+                for item in stub.ListNotices(ledger_pb2.ListNoticesRequest(trainers=page), timeout=self._call_s).notices
+            ]
+
+        return self._servers.ask("the notices", attempt) or []
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NoReturn
 
 import grpc
@@ -28,12 +29,13 @@ from flobc.adapters.grpc.streaming import (
 )
 from flobc.adapters.grpc.stubs import LEDGER, add_service
 from flobc.errors import UsageError
-from flobc.ports.ledger_client import MAX_PAGE
+from flobc.ports.ledger_client import MAX_PAGE, TrainerNotice
 from flobc.ports.stores import BlockStore, Readable, StateStore
 from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, find_update_proof
-from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state import build_initial_state, decode_state
+from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
 
@@ -45,6 +47,10 @@ DEFAULT_PAGE = 100
 MAX_PAGE_BYTES = 2 * 1024 * 1024
 MAX_OLDER_MODELS = 4
 """Further requests for other models than the newest wait, because each is computed and stays in memory while sent."""
+KEPT_TREES = 2
+"""All trainers ask for the newest state, but a slow one must not displace it."""
+
+GetNotices = Callable[[bytes], Sequence[TrainerNotice]]
 GetBest = Callable[[], BestModel | None]
 
 
@@ -71,6 +77,9 @@ class LedgerServicer:
         self._genesis_header = build_initial_state(genesis).head.header
         self._blocks = blocks
         self._states = states
+        self._trees = SharedReads(self._read_tree)
+        self._kept_trees: deque[StateTree] = deque(maxlen=KEPT_TREES)
+        self.get_notices: GetNotices = lambda _: ()
         self._models = SharedReads(models.get)
         self._steps = SharedSteps(steps)
         self._older_models = asyncio.Semaphore(MAX_OLDER_MODELS)
@@ -177,6 +186,25 @@ class LedgerServicer:
         await send_object(context, ledger_pb2.GetStateResponse, state, "the state")
 
     @answering
+    async def GetStateProof(self, request: ledger_pb2.GetStateProofRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream what a state has about some keys, with the proof."""
+        digest = require_digest("state's digest", request.digest)
+        keys = [require_digest("key", key) for key in request.keys]
+        tree = require_held(await self._trees.get(digest), f"state {digest.hex()[:12]}")
+        proof = await asyncio.to_thread(lambda: encode(tree.prove(keys)))
+        await send_object(context, ledger_pb2.GetStateProofResponse, proof, "the proof")
+
+    @answering
+    async def ListNotices(
+        self, request: ledger_pb2.ListNoticesRequest, context: grpc.aio.ServicerContext
+    ) -> ledger_pb2.ListNoticesResponse:
+        """Answer with the notices about some trainers."""
+        trainers = dict.fromkeys(require_digest("trainer's key", key) for key in request.trainers)
+        return ledger_pb2.ListNoticesResponse(
+            notices=[item._asdict() for key in trainers for item in self.get_notices(key)]
+        )
+
+    @answering
     async def GetGenesis(self, request: ledger_pb2.GetGenesisRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream block 0."""
         await send_object(context, ledger_pb2.GetGenesisResponse, encode(self._genesis), "the genesis")
@@ -198,6 +226,14 @@ class LedgerServicer:
     async def GetStudy(self, request: ledger_pb2.GetStudyRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream the proof of the chain's study."""
         await send_object(context, ledger_pb2.GetStudyResponse, require_held(self._study, "a study"), "the study")
+
+    def _read_tree(self, digest: bytes) -> StateTree | None:
+        state = self._states.get(digest)
+        if state is None:
+            return None
+        tree = StateTree(decode_state(state, digest))
+        self._kept_trees.append(tree)
+        return tree
 
     async def _read_block(self, height: int) -> Block:
         return require_held(await asyncio.to_thread(self._blocks.get, height), f"block {height}")
@@ -238,6 +274,7 @@ class LedgerServer(ServiceServer):
         self._get_checkpoint = get_checkpoint
         self._get_best = get_best
         self._study = study
+        self.get_notices: GetNotices = lambda _: ()
         self._parts = (genesis, blocks, states, models, steps)
         self._certified = CertifiedBlocks(blocks)
 
@@ -254,7 +291,11 @@ class LedgerServer(ServiceServer):
         servicer = LedgerServicer(
             *self._parts, self._certified, self._get_checkpoint, get_best=self._get_best, study=self._study
         )
+        servicer.get_notices = self._find_notices
         add_service(LEDGER, servicer, server)
+
+    def _find_notices(self, trainer: bytes) -> Sequence[TrainerNotice]:
+        return self.get_notices(trainer)  # it is set after the server has started
 
     def _before_stop(self) -> None:
         self._certified.stop()

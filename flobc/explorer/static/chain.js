@@ -70,7 +70,7 @@ export function readHeader(hex) {
     log_digest: reader.digest(), num_decisions: reader.u32(), decisions_root: reader.digest(),
     evidence_root: reader.digest(), state: reader.digest(), model: reader.digest(), closing: CLOSINGS[reader.u8()],
     step: reader.u32(), loss: reader.optionalI64(), metric: reader.optionalI64(),
-    backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(),
+    backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(), summary: reader.digest(),
     rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
     residual: reader.u8() ? reader.digest() : null, model_step: reader.u8() ? reader.digest() : "none",
     unmasking: reader.u8() ? reader.digest() : null,

@@ -198,3 +198,8 @@ _PLUGIN = _Steps(combine=_ask_plugin)
 
 def _get_steps(name: str) -> _Steps:
     return _RULES.get("norm_clip" if name == CLIPPED_MEAN else name, _PLUGIN)
+
+
+def is_sum(rule: RuleSpec, mixture: Mixture, layout: Layout) -> bool:
+    """Return whether the aggregate is the sum that ``mixture`` describes, so that nothing compares the updates."""
+    return _get_steps(mixture.name) == _Steps() and not (rule.clips_statistics and layout.trained < layout.size)

@@ -7,16 +7,19 @@ to the model.
 
 Each coordinate is computed independently of the others, so each thread can work on its own range of coordinates. A zero
 changes neither a unit nor a sum, so sparse updates give the same result from their entries alone.
+
+Processes can also divide the updates among them. Each finds the peaks of its own updates. With the peaks of all, each
+then computes a partial sum. Because these are exact too, their total has the same bytes as one sum.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
-from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Addresses, Entries, Target, UpdateRows, find_units
+from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Addresses, Entries, Layout, Target, UpdateRows, find_units
 from flobc.numerics.numba_support import Float32s, Float64s, Int64s, checked, kernel, row_at
 
 # Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
@@ -35,6 +38,46 @@ def mean_of_rows(model: Float32s, rows: UpdateRows) -> Float32s:
         lambda at, target: _add_weighted_mean(at, scales, target, make_tile(_TILE)),
         lambda entries, target: _add_sparse_mean(entries, scales, target, make_tile(_TILE)),
     )
+
+
+PartialSums = tuple[Sequence[Float32s], Sequence[Float64s]]
+"""The results of ``compute_peaks``, and those of ``compute_partial_sum``, for each group of updates."""
+
+
+def compute_peaks(rows: UpdateRows) -> Float32s:
+    """Return the largest magnitude of each coordinate in these updates (float32[D])."""
+    peaks = np.empty(rows.layout.size, np.float32)
+    rows.for_each_part(lambda start, stop, at: find_peaks(at.trained, start, stop - start, peaks[start:stop]))
+    return peaks
+
+
+def compute_partial_sum(rows: UpdateRows, peaks: Sequence[Float32s]) -> Float64s:
+    """Return the weighted sum of these updates (float64[D]), in the units that the ``peaks`` of all groups give."""
+    scales = (rows.weights.astype(np.float64), rows.discounts.astype(np.float64), rows.undiscounted)
+    factors = _find_common_units(peaks, rows.layout).factors
+    sums = np.zeros(rows.layout.size)
+    rows.for_each_part(
+        lambda start, stop, at: _add_rows(at.trained, scales, start, factors[start:stop], sums[start:stop])
+    )
+    return sums
+
+
+def mean_of_sums(model: Float32s, partial: PartialSums, layout: Layout) -> Float32s:
+    """Return what ``mean_of_rows`` returns for the updates of all groups, if it clips no running statistics."""
+    peaks, sums = partial
+    tile = _find_common_units(peaks, layout)
+    np.sum(sums, axis=0, out=tile.sums)
+    result = np.empty(layout.size, np.float32)
+    _add_sums(Target(checked(model, np.float32, layout.size, "model"), result, 0, layout.size), tile)
+    np.maximum(result[layout.signed :], 0, out=result[layout.signed :])
+    return result
+
+
+def _find_common_units(peaks: Sequence[Float32s], layout: Layout) -> Tile:
+    tile = make_tile(layout.size)
+    np.max(peaks, axis=0, out=tile.peaks)
+    find_units(tile.peaks, tile.factors, tile.units)
+    return tile
 
 
 def add_by_part(
@@ -108,6 +151,12 @@ def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int]
         _add_rows(addresses, scales, start, factors, sums[:count])
         for j in range(count):
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
+
+
+@kernel
+def _add_sums(target: Target, tile: Tile) -> None:
+    for j in range(target.stop):
+        add_step(target, j, np.floor((tile.sums[j] + _HALF) * _WEIGHT_UNIT), tile.units[j])
 
 
 @kernel

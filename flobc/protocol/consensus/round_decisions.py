@@ -30,7 +30,6 @@ from flobc.protocol.blocks import (
     Backstop,
     Body,
     Closing,
-    CountedVote,
     CountedVotes,
     Decision,
     Header,
@@ -55,6 +54,7 @@ from flobc.protocol.consensus.state import (
     get_active_trainers,
     is_decided,
 )
+from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
@@ -188,9 +188,7 @@ def _decide_updates(state: ChainState) -> Body:
         header = item.header
         staleness = core.height - item.header.base_height
         reason, fault, score = _judge(state, item)
-        counted = [
-            CountedVote(key, vote.score, vote.fault, vote.elapsed_ms) for key, vote in sorted(item.votes.items())
-        ]
+        counted = [item.votes[key] for key in sorted(item.votes)]
         headers.append(header)
         votes.append(CountedVotes(tuple(counted)))
         decisions.append(
@@ -364,6 +362,7 @@ def _close(
         metric=_combine_metric(state),
         backstop=backstop,
         passes_root=compute_passes_root(body.passes),
+        summary=compute_digest(StateTree(next_core).summary),
         unmasking=compute_unmasking_digest(body),
         validators=state.validators,
         configured_at=state.configured_at,

@@ -20,16 +20,19 @@ from __future__ import annotations
 import dataclasses
 import functools
 import hashlib
+from collections.abc import Sequence
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError, VerificationError
 from flobc.protocol.blocks import (
     EMPTY_BODY,
     NO_DIGEST,
+    Backstop,
     Block,
     Body,
     CertifiedHeader,
     Closing,
+    CountedVote,
     Header,
     Reconfigurations,
     ScoringPass,
@@ -42,13 +45,12 @@ from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
-from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
+from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_recorded_genesis
 from flobc.protocol.masking import Cohort, build_first_cohort
 from flobc.protocol.messages import (
     BaseReport,
     Evidence,
-    Fault,
     OptimizerState,
     RoundResult,
     Seal,
@@ -56,24 +58,15 @@ from flobc.protocol.messages import (
     Treatment,
     UpdateHeader,
 )
-from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.params import ChainParams
-from flobc.protocol.sync_schemes import RoundView, get_scheme, is_base_allowed
+from flobc.protocol.sync_schemes import RoundView, decide, get_scheme, is_base_allowed
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis
 from flobc.protocol.update_protection import MASKED, get_protection
 
+_ABSENT = tuple(status for status in Status if status.is_absent)
 MAX_UPDATES = 2**32 - 1
 """Largest number of updates of one trainer that the state can hold."""
-
-
-@dataclasses.dataclass(frozen=True)
-class VoteEntry:
-    """A counted vote on a pending update."""
-
-    score: I32
-    fault: Fault
-    elapsed_ms: U32
 
 
 @dataclasses.dataclass(frozen=True)
@@ -81,13 +74,14 @@ class PendingUpdate:
     """An update whose header is in the log. No block has decided about this update yet.
 
     The log's record at ``position`` is the vote batch that contained the header, and ``place`` is the header's index in
-    this batch.
+    this batch. ``update_list`` is the digest of the batch's list (ROUND-20).
     """
 
     header: UpdateHeader
     position: U64
     place: U16
-    votes: dict[Key, VoteEntry]
+    votes: dict[Key, CountedVote]
+    update_list: Digest = NO_DIGEST
 
 
 @dataclasses.dataclass(frozen=True)
@@ -278,6 +272,16 @@ class ScoringRound:
         """The number of the current pass, counted from 0."""
         return len(self.body.passes)
 
+    @property
+    def restart(self) -> bool:
+        """Whether the current pass goes without the server optimiser (AGG-45)."""
+        return self.current.backstop is not Backstop.NONE
+
+    @property
+    def scored_headers(self) -> list[UpdateHeader]:
+        """The updates for which a measurement has scores, in their order."""
+        return [self.body.headers[index] for index in self.body.scored]
+
 
 @dataclasses.dataclass(frozen=True)
 class Proposal:
@@ -352,7 +356,8 @@ class ChainState:
     """The state of a chain: its newest certified block, its core state, and the round that is being finished.
 
     At most one of ``scoring`` and ``closed`` is set. ``configuration`` certifies the block after ``head``. ``recovery``
-    has the pieces of locked rounds that are still incomplete, by sender (CHAIN-21).
+    has the pieces of locked rounds that are still incomplete, by sender (CHAIN-21). A trainer service has only its own
+    part of ``core``, and ``unseen_trainers`` counts the trainers that it lacks (CHAIN-47).
     """
 
     genesis: Genesis
@@ -364,6 +369,7 @@ class ChainState:
     closed: ClosedRound | None = None
     scoring: ScoringRound | None = None
     recovery: dict[bytes, tuple[bytes, ...]] = dataclasses.field(default_factory=dict)
+    unseen_trainers: int = 0
 
     @property
     def params(self) -> ChainParams:
@@ -405,18 +411,18 @@ class ChainState:
     @functools.cached_property
     def round_view(self) -> RoundView:
         """The input of the sync policy: awaited trainers, decided updates and expired steps of the open round."""
-        decided = [item for item in self.core.pending.values() if is_decided(self, item)]
-        last = self.head.body if self.closed is None else self.closed.body
-        decided_trainers = {item.header.trainer for item in decided}
-        return RoundView(
-            active=_get_awaited_trainers(self, decided_trainers),
-            decided_trainers=tuple(sorted(decided_trainers)),
-            decided_updates=len(decided),
-            step=self.core.step,
-            decided_at_step=self.core.decided_at_step,
-            finished_at_step=self.core.finished_at_step,
-            arrivals_ms=find_arrivals(last) if get_scheme(self.params.sync).reads_arrivals else (),
-        )
+        quorum = self.quorum
+        return build_round_view(self, [item.header for item in self.core.pending.values() if len(item.votes) >= quorum])
+
+    @functools.cached_property
+    def listed_view(self) -> RoundView:
+        """What ``round_view`` would be if all pending updates were decided."""
+        return build_round_view(self, [item.header for item in self.core.pending.values()])
+
+    @functools.cached_property
+    def lacks_only_votes(self) -> bool:
+        """Whether the open round would close if all pending updates were decided."""
+        return decide(self.params.sync, self.listed_view) is not None
 
     @functools.cached_property
     def overdue(self) -> tuple[bytes, ...]:
@@ -433,6 +439,21 @@ class ChainState:
     def head_digest(self) -> bytes:
         """The header digest of the newest certified block."""
         return compute_header_digest(self.head.header)
+
+
+def build_round_view(state: ChainState, decided: Sequence[UpdateHeader]) -> RoundView:
+    """Return the input of the sync policy if exactly these updates are decided."""
+    last = state.head.body if state.closed is None else state.closed.body
+    trainers = {header.trainer for header in decided}
+    return RoundView(
+        active=_get_awaited_trainers(state, trainers),
+        decided_trainers=tuple(sorted(trainers)),
+        decided_updates=len(decided),
+        step=state.core.step,
+        decided_at_step=state.core.decided_at_step,
+        finished_at_step=state.core.finished_at_step,
+        arrivals_ms=last.arrivals_ms if get_scheme(state.params.sync).reads_arrivals else (),
+    )
 
 
 def build_identity_key(header: UpdateHeader) -> bytes:
@@ -484,20 +505,7 @@ def _get_awaited_trainers(state: ChainState, decided: set[bytes]) -> tuple[bytes
         # Under bsp, a slow trainer could never become active again if no round waited for its first update.
         returned = [key for key, entry in trainers.items() if entry.returns and is_available(state.params, entry)]
         expected = tuple(sorted({*expected, *returned})) if returned else expected
-    return tuple(key for key in expected if key in decided or not trainers[key].status.is_absent)
-
-
-def find_arrivals(body: Body) -> tuple[int, ...]:
-    """Return how many milliseconds after the start of the round each trainer's first update arrived (SYNC-15).
-
-    ``body`` is the body of the block that the round made. The arrival time of an update is the lower median of the
-    times in its votes.
-    """
-    first: dict[bytes, int] = {}
-    for decision, counted in zip(body.decisions, body.votes, strict=True):
-        found_ms = compute_lower_median([vote.elapsed_ms for vote in counted.votes])
-        first[decision.trainer] = min(found_ms, first.get(decision.trainer, found_ms))
-    return tuple(first[trainer] for trainer in sorted(first))
+    return tuple([key for key in expected if key in decided or trainers[key].status not in _ABSENT])
 
 
 def exceeds_norm_bound(state: ChainState, header: UpdateHeader) -> bool:

@@ -17,6 +17,7 @@ trainers cannot cause an endless row of empty blocks.
 
 from __future__ import annotations
 
+import bisect
 import hashlib
 from collections.abc import Mapping
 
@@ -76,4 +77,6 @@ def draw_next_sample(
 
 def is_in_sample(samples: Samples, trainer: bytes, base: int) -> bool:
     """Return whether a trainer may train from this base."""
-    return not samples or trainer in samples.get(base, ())
+    sample = samples.get(base, ())
+    place = bisect.bisect_left(sample, trainer)
+    return not samples or sample[place : place + 1] == (trainer,)

@@ -1,7 +1,7 @@
 """Vote batches: how update headers, votes and reports enter the state (ROUND-1..ROUND-9).
 
-**Theory of operation.** A validator's batch contains votes, a report on the current model, and each update header that
-the log lacks. Each new header becomes a pending update. Each vote is added to the pending update that it judges.
+**Theory of operation.** A validator's batch contains votes, a report on the current model, and perhaps a list of
+update headers. Each new header becomes a pending update. Each vote is added to the pending update that it judges.
 
 Each item is checked by itself. An item that no longer applies is skipped, and the rest of the batch still counts,
 because an honest sender can be too late. No record can change what an earlier record said. If several headers have the
@@ -15,19 +15,28 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
+from flobc.protocol.blocks import CountedVote
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH, compute_list_digest, unpack_votes
 from flobc.protocol.consensus.state import (
     MAX_UPDATES,
     ChainState,
     CoreState,
     KnownHeader,
     PendingUpdate,
-    VoteEntry,
     build_identity_key,
     is_in_window,
 )
 from flobc.protocol.consensus.trainer_sampling import is_in_sample
 from flobc.protocol.genesis import SCORE_ONE, Genesis
-from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
+from flobc.protocol.messages import (
+    BaseReport,
+    Fault,
+    UpdateHeader,
+    Verdict,
+    VoteBatch,
+    compute_update_id,
+    verify_header,
+)
 from flobc.protocol.params import MAX_MASKING_VALIDATORS, ChainParams
 from flobc.protocol.sync_schemes import is_k_allowed
 from flobc.protocol.update_protection import get_protection
@@ -94,20 +103,21 @@ def is_base_open(state: ChainState, trainer: bytes, base_height: int) -> bool:
     return is_newer and is_in_window(state, base_height) and is_drawn
 
 
-def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...]) -> ChainState:
+def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: dict[bytes, CountedVote]) -> ChainState:
     if not headers:
         return state
     core = state.core
     pending = dict(core.pending)
     known = dict(core.known)
     trainers = dict(core.trainers)
+    update_list = compute_list_digest(headers)
     for index, header in enumerate(headers):
         identity = build_identity_key(header)
         is_open = identity not in known and is_base_open(state, header.trainer, header.base_height)
-        if not is_open or not is_well_formed(state, header):
+        if not is_open or header.update_id not in votes or not is_well_formed(state, header):
             continue  # skip only this header: it came too late, and its sender may be honest (ROUND-4)
         update = compute_update_id(header)
-        pending[update] = PendingUpdate(header, core.position, index, {})
+        pending[update] = PendingUpdate(header, core.position, index, {}, update_list)
         known[identity] = KnownHeader(update, header.trainer, header.base_height, header.payload_root, core.position)
         entry = trainers[header.trainer]
         # The log lacks updates that came too late. So the trainer's own count is used, unless it is too low (PRIV-16).
@@ -117,22 +127,37 @@ def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...]) -> ChainS
     return replace(state, core=replace(core, pending=pending, known=known, trainers=trainers))
 
 
-def is_vote_well_formed(state: ChainState, vote: Vote) -> bool:
+def is_vote_well_formed(state: ChainState, vote: Verdict) -> bool:
     """Return whether a vote is a rounded score within the range, or a fault with the lowest score (ROUND-6)."""
     if vote.fault is not Fault.NONE:
         return vote.score == -SCORE_ONE
     return abs(vote.score) <= SCORE_ONE and vote.score % state.params.scoring.score_step == 0
 
 
-def _add_votes(state: ChainState, batch: VoteBatch) -> CoreState:
-    pending = dict(state.core.pending)
-    for vote in batch.votes:
-        update = pending.get(vote.update)
-        if update is None or batch.validator in update.votes or not is_vote_well_formed(state, vote):
-            continue
-        votes = {**update.votes, batch.validator: VoteEntry(vote.score, vote.fault, vote.elapsed_ms)}
-        pending[vote.update] = PendingUpdate(update.header, update.position, update.place, votes)
-    return replace(state.core, pending=pending)
+def _read_votes(state: ChainState, batch: VoteBatch) -> dict[bytes, CountedVote]:
+    """Return the first well-formed vote of a batch on each update."""
+    counted = {
+        id(verdict): CountedVote(batch.validator, verdict.score, verdict.fault, verdict.elapsed_ms)
+        for ballot in batch.ballots
+        for verdict in ballot.verdicts
+        if is_vote_well_formed(state, verdict)
+    }
+    votes: dict[bytes, CountedVote] = {}
+    for update, verdict in unpack_votes(state.core.pending, batch):
+        if (vote := counted.get(id(verdict))) is not None:
+            votes.setdefault(update, vote)
+    return votes
+
+
+def _add_votes(core: CoreState, votes: dict[bytes, CountedVote]) -> CoreState:
+    added = {
+        update: PendingUpdate(
+            item.header, item.position, item.place, item.votes | {vote.validator: vote}, item.update_list
+        )
+        for update, vote in votes.items()
+        if (item := core.pending.get(update)) is not None and vote.validator not in item.votes
+    }
+    return replace(core, pending=core.pending | added) if added else core
 
 
 def _add_report(core: CoreState, validator: bytes, report: BaseReport | None) -> CoreState:
@@ -148,16 +173,11 @@ def apply_vote_batch(state: ChainState, batch: VoteBatch) -> ChainState:
     """
     if batch.validator in state.core.muted:
         raise RemoteProtocolError("CHAIN-12", "a validator that did not equivocate", batch.validator.hex()[:12])
-    if len(batch.votes) > state.params.max_votes_per_batch or len(batch.headers) > len(batch.votes):
-        raise RemoteProtocolError(
-            "ROUND-5",
-            f"at most {state.params.max_votes_per_batch} votes, and no more headers than votes",
-            f"{len(batch.votes)} votes and {len(batch.headers)} headers",
-        )
-    before = state.core
-    voted = {vote.update for vote in batch.votes}
-    state = _add_headers(state, tuple(header for header in batch.headers if compute_update_id(header) in voted))
-    core = _add_report(_add_votes(state, batch), batch.validator, batch.report)
-    if core == before:
+    if len(batch.headers) > MAX_LIST_LENGTH:
+        raise RemoteProtocolError("ROUND-5", f"at most {MAX_LIST_LENGTH} headers", str(len(batch.headers)))
+    votes = _read_votes(state, batch)
+    listed = _add_headers(state, batch.headers, votes).core
+    core = _add_report(_add_votes(listed, votes), batch.validator, batch.report)
+    if core is listed:  # a header counts only with a vote
         raise RemoteProtocolError("ROUND-5", "a vote or report that still applies", "none")
     return replace(state, core=core)

@@ -29,7 +29,8 @@ def find_due_number(state: ChainState, validator: bytes, newest: bytes) -> int |
     if last.from_height > height or len(entries) == MAX_READING_KEYS:
         return None
     window = height - get_oldest_base(state.params.sync, height)
-    is_old = height - last.from_height >= max(KEY_BLOCKS, window)
+    # All validators change at the same heights, because each change begins a new session for every trainer (PRIV-2).
+    is_old = height - height % KEY_BLOCKS > last.from_height and height - last.from_height >= window
     return last.number + 1 if is_old or last.key != newest else None
 
 

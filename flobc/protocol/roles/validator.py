@@ -2,7 +2,7 @@
 
 **Theory of operation.** A validator has two sources of truth: the chain's state, which all nodes share, and its
 ``ValidatorRole``, which holds its own results until the log has them. The runtime reports events through the ``on_...``
-functions, and each returns a new role. The ``get_..._duties`` functions compare role and state and return what is still
+functions, which return the next role. The ``get_..._duties`` functions compare role and state and return what is still
 to do. A validator that restarts with an empty role therefore scores only the updates whose votes the log lacks. It
 publishes nothing twice.
 
@@ -21,6 +21,7 @@ from itertools import islice, zip_longest
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import Header, compute_header_digest
+from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_VOTES, pack_votes
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_current
@@ -33,7 +34,7 @@ from flobc.protocol.consensus.state import (
     exceeds_norm_bound,
     is_decided,
 )
-from flobc.protocol.consensus.voting import is_base_open, is_well_formed
+from flobc.protocol.consensus.voting import is_well_formed
 from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import (
     Approve,
@@ -49,7 +50,6 @@ from flobc.protocol.messages import (
     UpdateHeader,
     Vote,
     VoteBatch,
-    compute_update_id,
     encode_record,
     read_record,
     verify_message,
@@ -66,15 +66,11 @@ from flobc.protocol.roles.duty_types import (
 )
 from flobc.protocol.roles.masking_duties import MaskingRole, get_masking_duties
 from flobc.protocol.roles.reading_key_duties import get_reading_duties
-from flobc.protocol.sync_schemes import decide, get_target, get_timer_ms, is_base_allowed
+from flobc.protocol.roles.update_queue import UpdateQueue, is_open
+from flobc.protocol.sync_schemes import get_timer_ms, is_base_allowed
 
 MAX_BASES = 8
 """How many recent models a validator keeps, each with its evaluation. It needs them to score late updates."""
-MAX_HEIGHTS_AHEAD = 16
-"""A validator accepts updates whose base is at most this many heights above its own newest block.
-
-The trainer can have read more of the log than the validator.
-"""
 MAX_PRESENCES = 100
 """This many Presences are published at once. A few pods of trainers then return together, and votes hardly wait."""
 
@@ -84,8 +80,7 @@ class ValidatorRole:
     """What a validator remembers: its own results, which the log may not contain yet.
 
     - ``bases``: its evaluations of certified models, by height.
-    - ``headers``: updates with a complete payload, in order of arrival; ``identities`` finds them by identity.
-    - ``votes``: its votes, by update; ``unlogged``: the votes that may not be in the log yet.
+    - ``updates``: the updates with a complete payload, and its votes on them. This part changes in place.
     - ``measurements``: its newest measurement for joint scoring, by (height, number of the pass).
     - ``results``: the result of its aggregation, by height.
     - ``expired``: its expired timers, as (height, step).
@@ -101,10 +96,7 @@ class ValidatorRole:
 
     key: bytes
     bases: dict[int, BaseEvaluation] = field(default_factory=dict)
-    headers: dict[bytes, UpdateHeader] = field(default_factory=dict)
-    identities: dict[bytes, bytes] = field(default_factory=dict)
-    votes: dict[bytes, Vote] = field(default_factory=dict)
-    unlogged: dict[bytes, Vote] = field(default_factory=dict)
+    updates: UpdateQueue = field(default_factory=UpdateQueue)
     measurements: dict[tuple[int, int], Measurement] = field(default_factory=dict)
     results: dict[int, RoundResult] = field(default_factory=dict)
     expired: tuple[tuple[int, int], ...] = ()
@@ -125,7 +117,7 @@ def is_wanted(state: ChainState, header: UpdateHeader) -> bool:
     """
     if header.trainer not in state.core.trainers or not is_well_formed(state, header):
         return False
-    return _is_open(state, compute_update_id(header), header)
+    return is_open(state, header)
 
 
 def on_payloads_complete(role: ValidatorRole, state: ChainState, headers: Iterable[UpdateHeader]) -> ValidatorRole:
@@ -136,25 +128,17 @@ def on_payloads_complete(role: ValidatorRole, state: ChainState, headers: Iterab
     Headers that can never be voted on are dropped here, so that no trainer can fill this node's memory or its batches
     with them (ROUND-4).
     """
-    sound = [item for item in headers if item.trainer in state.core.trainers and is_well_formed(state, item)]
-    if not sound:
-        return role
-    held = dict(role.headers)
-    identities = dict(role.identities)
-    evidence = dict(role.evidence)
-    for header in sound:
-        identity = build_identity_key(header)
-        update = compute_update_id(header)
-        if identity in identities:
-            other = held[identities[identity]]
-            if identity not in evidence and is_equivocation(other, header):
-                evidence[identity] = build_evidence(encode_record(other), encode_record(header))
-        elif _is_open(state, update, header):
-            held[update] = header
-            identities[identity] = update
-    if len(held) == len(role.headers) and len(evidence) == len(role.evidence):
-        return role
-    return replace(role, headers=held, identities=identities, evidence=evidence)
+    for header in headers:
+        if header.trainer not in state.core.trainers or not is_well_formed(state, header):
+            continue
+        other = role.updates.get_updates_of(header.trainer).get((header.base_height, header.k))
+        if other is None:
+            if is_open(state, header):
+                role.updates.add(header)
+        elif (identity := build_identity_key(header)) not in role.evidence and is_equivocation(other, header):
+            evidence = build_evidence(encode_record(other), encode_record(header))
+            role = replace(role, evidence={**role.evidence, identity: evidence})
+    return role
 
 
 def on_presence(role: ValidatorRole, state: ChainState, record: Presence) -> ValidatorRole:
@@ -191,22 +175,10 @@ def on_evaluated(role: ValidatorRole, base: BaseEvaluation) -> ValidatorRole:
     return replace(role, bases={**role.bases, base.report.height: base})
 
 
-def on_scored(role: ValidatorRole, votes: Iterable[Vote]) -> ValidatorRole:
-    """Return the role after the validator scored updates or found faults in them."""
-    by_update = {vote.update: vote for vote in votes}
-    return replace(role, votes={**role.votes, **by_update}, unlogged={**role.unlogged, **by_update})
-
-
-def forget_logged(role: ValidatorRole, state: ChainState) -> ValidatorRole:
-    """Return the role without the ``unlogged`` votes that the log contains by now. This saves time later."""
-    pending = state.core.pending
-    key = role.key
-    left = {
-        update: vote
-        for update, vote in role.unlogged.items()
-        if (item := pending.get(update)) is None or key not in item.votes
-    }
-    return role if len(left) == len(role.unlogged) else replace(role, unlogged=left)
+def on_scored(role: ValidatorRole, votes: Iterable[Vote], now_ms: int = 0) -> ValidatorRole:
+    """Return the role after the validator scored updates or found faults in them, at this time of its own clock."""
+    role.updates.add_votes(votes, now_ms)
+    return role
 
 
 def on_assessed(role: ValidatorRole, height: int, number: int, measurement: Measurement) -> ValidatorRole:
@@ -223,7 +195,8 @@ def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> Vali
 
 def on_recovered(role: ValidatorRole) -> ValidatorRole:
     """Return the role after the log continued from a later round. What the log had of its votes is void (CHAIN-21)."""
-    return replace(role, unlogged=role.votes, measurements={}, results={}, expired=())
+    role.updates.vote_again()
+    return replace(role, measurements={}, results={}, expired=())
 
 
 def on_timer_expired(role: ValidatorRole, height: int, step: int) -> ValidatorRole:
@@ -268,14 +241,10 @@ def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     The evaluation of a base is kept as long as late updates may start from this base. The scores of these updates are
     relative to this evaluation.
     """
-    keep = {update: header for update, header in role.headers.items() if _is_open(state, update, header)}
+    role.updates.drop_closed(state)
     oldest = state.height - MAX_BASES
     return replace(
         role,
-        headers=keep,
-        identities={identity: update for identity, update in role.identities.items() if update in keep},
-        votes={update: vote for update, vote in role.votes.items() if update in keep},
-        unlogged={update: vote for update, vote in role.unlogged.items() if update in keep},
         bases={
             height: item
             for height, item in role.bases.items()
@@ -324,11 +293,9 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
         return
     later: dict[bytes, list[ScoreUpdate]] = {}
     recipients: dict[int, tuple[bytes, ...]] = {}
-    for update, header in role.headers.items():
-        if update in role.votes:
-            continue
+    for update, header in role.updates.unscored.items():
         base = role.bases.get(header.base_height)
-        if base is None or not _is_open(state, update, header):
+        if base is None or not is_open(state, header):
             continue
         exceeds = exceeds_norm_bound(state, header)
         unit_loss = base.report.loss if state.core.initial_loss is None else state.core.initial_loss
@@ -345,42 +312,42 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
         yield from (duty for duty in turn if duty is not None)
 
 
-def are_votes_due(role: ValidatorRole, state: ChainState) -> bool:
-    """Return whether the open round can depend on votes that the log lacks (ROUND-5).
+def find_turn(state: ChainState, key: bytes) -> int:
+    """Return how many validators come before this one in the order in which they list updates (ROUND-21).
 
-    It does not as long as it waits for updates that this validator has not judged either. Until then, votes can wait,
-    so that fewer, larger batches enter the log. They never wait if
-
-    - the timer of the round has expired, because the votes must enter the log before the Timeout, or
-    - the votes of enough other validators are in the log, so that this validator's vote decides an update, or
-    - the round would close if all validators had judged the same updates as this one.
+    Those that sealed the newest block come first, because they are known to run. Each round, another of them begins.
     """
-    core = state.core
-    sync = state.params.sync
-    view = state.round_view
-    if core.step > 0 or (core.height + 1, core.step) in role.expired:
-        return True
-    if any(len(core.pending[update].votes) + 1 == state.quorum for update in role.unlogged if update in core.pending):
-        return True
-    target = get_target(sync, view)
-    if target is None or len(role.votes) + len(view.decided_trainers) < target:  # most calls end here
-        return False
-    # A score can arrive after its header was forgotten, so not every vote has a header.
-    judged = {update for update, item in role.headers.items() if update in role.votes and _is_open(state, update, item)}
-    judged |= {update for update, item in core.pending.items() if is_decided(state, item)}
-    headers = [role.headers[item] if item in role.headers else core.pending[item].header for item in judged]
-    trainers = tuple(sorted({header.trainer for header in headers}))
-    return decide(sync, replace(view, decided_trainers=trainers, decided_updates=len(judged))) is not None
+    voters = [each for each in state.validators if each not in state.core.muted]
+    sealers = [seal.validator for seal in state.head.certificate if seal.validator in voters]
+    first = state.height % len(sealers) if sealers else 0
+    return list(dict.fromkeys((*sealers[first:], *sealers[:first], *voters, key))).index(key)
 
 
-def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = True) -> list[Duty]:
+def has_timer_expired(role: ValidatorRole, state: ChainState) -> bool:
+    """Return whether the validator's timer for the current step of the open round has expired."""
+    return (state.core.height + 1, state.core.step) in role.expired
+
+
+def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True) -> bool:
+    """Return whether the open round can depend on votes that the log lacks (ROUND-21).
+
+    Until then, votes can wait, so that a validator signs one batch for many. They are due after a deadline, and if the
+    round would close with the updates in the log. A validator that ``lists`` updates also counts its own.
+    """
+    if state.core.step > 0 or has_timer_expired(role, state) or state.lacks_only_votes:
+        return True
+    role.updates.compare(state, role.key)
+    return lists and role.updates.completes_round(state)
+
+
+def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = True, lists: bool = True) -> list[Duty]:
     """Return the duties that follow scoring: publish votes and presences, change the reading key, run the timers.
 
-    Votes are published only if ``may_vote`` is set.
+    Votes are published only if ``may_vote`` is set. ``build_vote_batch`` describes ``lists``.
     """
     if not _may_vote(role, state):
         return _get_incoming_duties(role, state)
-    batch = build_vote_batch(role, state) if may_vote else None
+    batch = build_vote_batch(role, state, lists=lists) if may_vote else None
     duties: list[Duty] = [] if batch is None else [Publish(batch)]
     if role.reading_key is not None:
         duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
@@ -401,9 +368,8 @@ def _is_presence_due(role: ValidatorRole, state: ChainState, record: Presence) -
         return False
     pending = state.core.pending
     return not record.status.has_left or all(
-        is_decided(state, pending[update]) if update in pending else not _is_open(state, update, header)
-        for update, header in role.headers.items()
-        if header.trainer == record.trainer
+        is_decided(state, pending[header.update_id]) if header.update_id in pending else not is_open(state, header)
+        for header in role.updates.get_updates_of(record.trainer).values()
     )
 
 
@@ -437,43 +403,36 @@ def build_fault_vote(update: bytes, fault: Fault, elapsed_ms: int) -> Vote:
     return Vote(update, -SCORE_ONE, fault, elapsed_ms)
 
 
-def build_vote_batch(role: ValidatorRole, state: ChainState) -> VoteBatch | None:
-    """Return an unsigned batch with this validator's votes that the log lacks, or None if there are none (ROUND-5).
+def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = True) -> VoteBatch | None:
+    """Return an unsigned batch with the votes and the report that the log lacks, or None without votes (ROUND-5).
 
-    The batch also contains the update headers and the report that the log lacks.
+    If the validator ``lists`` updates, the batch has the headers that the log lacks. Otherwise it ends before the first
+    such update. So whoever lists the updates can delay one, but gets no vote on a later one meanwhile (ROUND-21).
     """
     if role.key in state.core.muted:
         return None
+    role.updates.compare(state, role.key)
+    pending = state.core.pending
+    headers: list[UpdateHeader] = []
+    votes: list[Vote] = []
+    named: set[bytes] = set()
     # Votes are in the order in which payloads arrived. If a trainer could influence the order through its header, it
     # could place a copy before the original, and the copy would own the payload (ROUND-11).
-    due = tuple(islice(_find_due_votes(role, state), state.params.max_votes_per_batch))
-    if not due:
+    for vote in role.updates.list_unlogged():
+        if vote.update in pending:
+            named.add(pending[vote.update].update_list)
+        elif lists and len(headers) < MAX_LIST_LENGTH:
+            headers.append(role.updates.headers[vote.update])
+        else:
+            break
+        votes.append(vote)
+        if len(votes) == MAX_VOTES or len(named) == MAX_BALLOTS:
+            break
+    if not votes:
         return None
     base = role.bases.get(state.core.height)
     report = base.report if base is not None and role.key not in state.core.reports else None
-    headers = tuple(role.headers[vote.update] for vote in due if vote.update not in state.core.pending)
-    return VoteBatch(state.chain, role.key, report, headers, due)
-
-
-def _is_open(state: ChainState, update: bytes, header: UpdateHeader) -> bool:
-    """Return whether validators can vote on a well-formed update now or soon (ROUND-4)."""
-    if update in state.core.pending:
-        return True
-    if build_identity_key(header) in state.core.known:
-        return False
-    if header.base_height > state.core.height:
-        # The trainer has read more of the log than this node.
-        return header.base_height <= state.core.height + MAX_HEIGHTS_AHEAD
-    return is_base_open(state, header.trainer, header.base_height)
-
-
-def _find_due_votes(role: ValidatorRole, state: ChainState) -> Iterator[Vote]:
-    """Yield the validator's votes that the log lacks, in order of the updates' arrival."""
-    for update, header in role.headers.items():
-        if update in role.unlogged:
-            item = state.core.pending.get(update)
-            if (role.key not in item.votes) if item is not None else _is_open(state, update, header):
-                yield role.unlogged[update]
+    return VoteBatch(state.chain, role.key, report, tuple(headers), pack_votes(pending, headers, votes))
 
 
 def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:

@@ -20,12 +20,14 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.scorer import Scorer
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.blocks import Header
+from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.identity import Identity
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import (
     Assessment,
+    Ballot,
     Fault,
     Measurement,
     Ready,
@@ -33,6 +35,7 @@ from flobc.protocol.messages import (
     RoundResult,
     Seal,
     UpdateHeader,
+    Verdict,
     Vote,
     VoteBatch,
     decode_record,
@@ -169,9 +172,13 @@ class _DoubleLog:
         return answer
 
 
+def _reverse(ballot: Ballot) -> Ballot:
+    return replace(ballot, verdicts=tuple(Verdict(-own.score, Fault.NONE, own.elapsed_ms) for own in ballot.verdicts))
+
+
 def _contradict(record: Record) -> VoteBatch | Ready | Seal | None:
     if isinstance(record, VoteBatch):
-        return replace(record, votes=tuple(replace(vote, score=-vote.score, fault=Fault.NONE) for vote in record.votes))
+        return replace(record, ballots=tuple(map(_reverse, record.ballots)))
     if isinstance(record, Ready | Seal):
         return replace(record, header=hashlib.sha256(record.header).digest())
     return None
@@ -222,14 +229,16 @@ class _CopyLog:
     def _copy(self, batch: VoteBatch) -> VoteBatch | None:
         """Return the batch with copied votes. It needs no update headers, because the log already contains them."""
         state = self.who.get_state()
-        votes = tuple(copy for vote in batch.votes if (copy := self._find_other(state, vote)) is not None)
-        return replace(batch, votes=votes, headers=()) if votes else None
+        pending = state.core.pending
+        copies = (self._find_other(state, update, own) for update, own in unpack_votes(pending, batch))
+        votes = [vote for vote in copies if vote is not None]
+        return replace(batch, ballots=pack_votes(pending, (), votes), headers=()) if votes else None
 
-    def _find_other(self, state: ChainState, vote: Vote) -> Vote | None:
-        pending = state.core.pending.get(vote.update)
+    def _find_other(self, state: ChainState, update: bytes, own: Verdict) -> Vote | None:
+        pending = state.core.pending.get(update)
         others = {} if pending is None else pending.votes
         for key in sorted(set(others).difference(self.who.validators)):
-            return replace(vote, score=others[key].score, fault=others[key].fault)
+            return Vote(update, others[key].score, others[key].fault, own.elapsed_ms)
         return None
 
 

@@ -94,6 +94,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             loop.on_stop.append(peers.close)
             service = LedgerService(log, recorder, loop, history, checkpoint[0], annotations=chain.annotations)
             service.on_step_locked = models.prefetch_step
+            server.get_notices = service.get_notices
             _serve(service, server, loop)
     finally:
         server.stop(1.0)
@@ -181,6 +182,7 @@ class LedgerService:
         )
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
         self._progress = ChainMetrics(loop.metrics, self._start.state, annotations)
+        self.get_notices = self._progress.get_notices
         self._traces = LedgerTraces(loop.tracer)
         self._follower.on_record.append(self._progress.on_record)
         self._follower.on_refused.append(self._progress.on_refused)

@@ -35,8 +35,8 @@ class LedgerTraces:
                 continue
             message = read_record(entry.value)
             if isinstance(message, VoteBatch):
-                for vote, trace in zip(message.votes, entry.traces, strict=False):
-                    self.updates.note(vote.update, trace)
+                for header, trace in zip(message.headers, entry.traces, strict=False):
+                    self.updates.note(header.update_id, trace)
             elif isinstance(message, Ready):
                 self.readys.note(message.height, entry.traces[0])
             elif isinstance(message, Seal):

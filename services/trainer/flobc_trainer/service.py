@@ -2,7 +2,7 @@
 
 Theory of operation:
 - *In*: certified blocks and steps from ledgers (gRPC). Certificates and digests are checked, so ledgers need no trust.
-- *State*: the newest certified state and model in memory. On disk: a recent model, and per trainer its last signed
+- *State*: its part of the newest state, and the model. On disk: a recent model, and per trainer its last signed
   header, the residual of its last update, and a spool of updates that the chain may still use.
 - *Out*: signed updates, and requests to join, leave and return, to the updates topic (Kafka).
 - *Why it is safe*: an update is on disk before it is sent. After a crash, the same bytes are sent again, and validators
@@ -21,7 +21,6 @@ from functools import partial
 
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.annotations import Annotations
 from flobc.chain.invitations import find_join
 from flobc.errors import FlobcError, LogLostError, NotFoundError
 from flobc.host.process_memory import keep_freed_models
@@ -39,18 +38,16 @@ from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTrainer
 from flobc.node.update_sender import UpdateSender, Upload
 from flobc.node.warm_up import warm_up_trainer
-from flobc.ports.ledger_client import build_light_client
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
 from flobc.preparation.data_shards import find_nonfinite_training_value
-from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.runtime.chain_metrics import StopHeight, compute_description_key, count_fetched, describe_chain, note_height
+from flobc.runtime.chain_metrics import StopHeight, count_fetched, describe_rounds, note_height
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, open_updates
 from flobc.runtime.health_issues import FILE_NAME, HealthIssues
@@ -98,7 +95,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         closing.enter_context(lock_data_directory(settings.data, loop))
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
         closing.callback(ledger.close)
-        follower = LightFollower(genesis, ledger, loop.scheduler)
+        follower = LightFollower(genesis, ledger, loop.scheduler, list_followed(chain, identities, joins))
         updater = ModelUpdater(genesis, ledger, SavedModelFiles(settings.data / "model"))
         closing.callback(updater.save)
         models = follow_models(updater, follower, loop)
@@ -123,10 +120,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             host.on_last_model.append(partial(finish_task, task, engine))
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
         own = name_trainers(chain, identities, indices)
-        host.review = ShareReview(
-            build_light_client(genesis, ledger), own, ledger.get_block, loop.scheduler, loop.metrics
-        )
-        host.get_block = ledger.get_block
+        host.review = ShareReview(own, ledger.list_notices, loop.scheduler, loop.metrics)
         models.on_fetch = host.on_fetch
         learning = build_learning(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
@@ -166,11 +160,18 @@ def finish_task(task: ProcessTask, engine: LearningEngine, digest: bytes) -> Non
         task.finish(engine.get_model(digest))
 
 
-def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:
-    """Return the chain's annotations with only the names of this process's trainers."""
+def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> dict[bytes, str]:
+    """Return the names of this process's trainers."""
     keys = (identity.public_key for identity in identities)
-    names = {key: chain.name_node("trainer", key, index) for key, index in zip(keys, indices, strict=True)}
-    return replace(chain.annotations, names=names)
+    return {key: chain.name_node("trainer", key, index) for key, index in zip(keys, indices, strict=True)}
+
+
+def list_followed(chain: ServiceChain, identities: Sequence[Identity], joins: Sequence[Join | None]) -> list[bytes]:
+    """Return the keys whose part of the state this process needs, or none for all (CHAIN-47)."""
+    if chain.study is not None:  # each site checks that no stranger trains
+        return []
+    invitations = {join.invitation.invite_key for join in joins if join is not None and join.invitation is not None}
+    return [*(identity.public_key for identity in identities), *invitations]
 
 
 def follow_models(updater: ModelUpdater, follower: LightFollower, loop: EventLoop) -> FetchedModels:
@@ -202,7 +203,6 @@ class TrainerHost:
         self.min_interval_ms = 0
         self.health_issues = HealthIssues(loop.metrics)
         self.find_nonfinite_value: Callable[[int], str | None] = lambda _: None
-        self.get_block: Callable[[int], Block | None] = lambda _: None
         self.review: ShareReview | None = None
         self.on_last_model: list[Callable[[bytes], None]] = []
         self._updates = updates
@@ -212,7 +212,6 @@ class TrainerHost:
         self._has_started = False
         self._base_height = -1
         self._next_round_ms = 0
-        self._described = compute_description_key(follower.state)
         self._services: list[TrainerService] = []
 
     def on_fetch(self, came: bool) -> None:
@@ -234,7 +233,7 @@ class TrainerHost:
         With ``repeats``, updates are sent again while the chain makes no progress, because Kafka deletes old ones.
         """
         self.follower.on_block = self._on_block
-        describe_chain(self.loop.metrics, self.follower.state)
+        describe_rounds(self.loop.metrics, self.follower.state)
         self.loop.metrics.set("flobc_min_interval_seconds", self.min_interval_ms / 1000)
         if self.min_interval_ms:
             logger.info("starting at most one round in %d ms", self.min_interval_ms)
@@ -303,9 +302,7 @@ class TrainerHost:
 
     def _on_block(self, state: ChainState) -> None:
         note_height(self.loop.metrics, state.height)
-        if self._described != (described := compute_description_key(state)):
-            self._described = described
-            describe_chain(self.loop.metrics, state)
+        describe_rounds(self.loop.metrics, state)
         if self.review is not None:
             self.review.on_block(state.height)
         for service in self._services:
@@ -397,7 +394,6 @@ class TrainerService:
             host.health_issues,
             self._loop.scheduler,
             partial(host.find_nonfinite_value, member.index),
-            host.get_block,
         )
         for payload in spooled:
             self._store_and_send(payload)

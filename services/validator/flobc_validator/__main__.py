@@ -28,7 +28,7 @@ def main() -> int:
             ValidatorSettings,
             traced(PROGRAM, partial(run_validator, pools=pools)),
             workers=WORKERS,
-            before_threads=lambda settings: pools.fork(settings.scorers),
+            before_threads=lambda _: pools.fork(1),  # further workers cannot be forks, because each pool has a thread
         )
 
 

@@ -1,15 +1,22 @@
-"""Runs a validator's computations in separate processes, so that the service's own process stays responsive."""
+"""Runs a validator's computations in separate processes, so that the service's own process stays responsive.
+
+**Theory of operation.** Each trainer belongs to one worker, which opens, checks and keeps its updates. For a round's
+model, each worker adds its own updates, and later compares them with the reference. The first worker does all that
+needs the whole model. It can also read every update from the disk, which it does for rules that compare updates.
+"""
 
 from __future__ import annotations
 
+import contextvars
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import CancelledError
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import psutil
 
@@ -23,7 +30,8 @@ from flobc.host.process_pool import PoolFactory, ProcessPool, WorkerDied
 from flobc.learning.task_api.trigger_results import TriggerResult
 from flobc.node.retention import LINGERING_ROUNDS
 from flobc.ports.telemetry import get_current_trace, within
-from flobc.protocol.blocks import Block, Header
+from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Measurement, RoundResult, UpdateHeader, Vote
@@ -34,6 +42,9 @@ from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import ValidatorSettings
 
 if TYPE_CHECKING:
+    from flobc.learning.task_api.task import Vector
+    from flobc.node.aggregation import Summand
+    from flobc.numerics.numba_support import Float64s
     from flobc_validator.scoring_worker import ScoringWorker
 
 BATCH_SIZE = 8
@@ -46,12 +57,15 @@ CHECKED_NUMBERS = 1 << 22
 
 Passing a job to a worker costs as much as checking several small updates.
 """
+FEWEST_DIVIDED = 16
+"""Workers add their own updates if each has this many. Peaks, sums and directions are as large as that many updates."""
+LARGEST_DIVIDED = 1 << 22
+"""A model with more numbers has enough chunks for the threads of one worker, and its sums would take much memory."""
 RETRY_S = 1.0
 REMEMBERED_ROUNDS = 3
-"""Each job tells its worker which updates were settled recently. This is the number of rounds that the list covers.
+"""A worker learns with its next job which updates were settled in up to this many rounds, and evicts them.
 
-The worker evicts these updates from its caches. A worker that was idle for more rounds misses some of them, and evicts
-them when its caches are full.
+A worker that was idle for more rounds misses some of them, and evicts them when its caches are full.
 """
 
 T = TypeVar("T")
@@ -61,6 +75,15 @@ logger = logging.getLogger(__name__)
 
 class _NoLoss(FlobcError):
     """The model cannot be evaluated on the validator's shard."""
+
+
+class _Round(NamedTuple):
+    """All that determines a round's model."""
+
+    params: ChainParams
+    body: Body
+    parent: Header
+    restart: bool
 
 
 class ScoringProcesses:
@@ -82,13 +105,14 @@ class ScoringProcesses:
         self._certified: deque[tuple[Block, Header, ChainParams]] = deque(maxlen=LINGERING_ROUNDS + 1)
         self._catching_up = threading.Lock()
         self._lock = threading.Lock()
-        self._pool = self._build_pool()
+        self._workers = [self._build_pool() for _ in range(settings.scorers)]
+        self._worker_of: dict[bytes, int] = {}
         self._closed = False
-        self._settled: deque[frozenset[bytes]] = deque(maxlen=REMEMBERED_ROUNDS)
+        self._settled = [deque[frozenset[bytes]](maxlen=REMEMBERED_ROUNDS) for _ in self._workers]
         self._has_triggers: bool | None = None
         self.max_jobs = settings.scorers + 1
         checked = 0 if genesis.params.scoring.mode == "alone" else CHECKED_NUMBERS // genesis.model.size
-        self.batch_size = max(BATCH_SIZE, min(checked, genesis.params.max_votes_per_batch))
+        self.batch_size = settings.scorers * max(BATCH_SIZE, min(checked, MAX_LIST_LENGTH))
         self._has_nonfinite_loss: bool | None = False
         self.on_nonfinite_loss: Callable[[str | None], None] = lambda _: None
         """Function that is called with the cause when the validator's shard no longer gives a finite loss.
@@ -97,11 +121,11 @@ class ScoringProcesses:
         """
 
     def prepare(self) -> int:
-        """Wait until a worker has loaded its task and shard, and return the ``steps_per_model`` of its codec.
+        """Wait until the workers have loaded task and shard, and return the ``steps_per_model`` of the codec.
 
         **Raises** UsageError if the worker cannot start.
         """
-        self._has_triggers, steps_per_model = self._call(_prepare)
+        self._has_triggers, steps_per_model = self._call_each(_prepare, dict.fromkeys(range(len(self._workers)), ()))[0]
         return steps_per_model
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
@@ -124,12 +148,20 @@ class ScoringProcesses:
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update, or None if the model or payload is missing. **Raises** TransientError."""
-        return self._call(_score, tuple(duties), elapsed_ms, frozenset().union(*self._settled))
+        return self._map(_score, duties, [duty.header for duty in duties], elapsed_ms)
 
     def assess(self, duty: Assess) -> Measurement:
         """Return the measurement for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
         self._catch_up()
-        return self._call(_assess, duty)
+        # Workers need no votes, of which there are as many as trainers times validators.
+        scoring = replace(duty.scoring, updates=EMPTY_BODY, body=replace(duty.scoring.body, votes=()))
+        duty = replace(duty, scoring=scoring)
+        headers = scoring.scored_headers
+        cosines = None
+        if self._divides(len(headers)):
+            self._add_in_parts(_Round(scoring.params, scoring.body, duty.parent, scoring.restart))
+            cosines = self._map(_compare, headers, headers, self._call(_find_directions, duty))
+        return self._call(_assess, duty, cosines)
 
     def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
         """Return the first chunk of each masked update. **Raises** NotFoundError, TransientError."""
@@ -138,7 +170,26 @@ class ScoringProcesses:
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round, and store its step and its vectors. **Raises** NotFoundError, TransientError."""
         self._catch_up()
-        return self._call(_aggregate, closed, parent)
+        return self._aggregate(closed, parent)
+
+    def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        body = replace(closed.body, votes=(), passes=())
+        if self._divides(len(body.decisions)):
+            self._add_in_parts(_Round(closed.params, body, parent, closed.template.restart))
+        return self._call(_aggregate, ClosedRound(closed.params, closed.template, body), parent)
+
+    def _divides(self, updates: int) -> bool:
+        """Return whether it pays to let all workers add and compare this many updates."""
+        return 1 < len(self._workers) <= updates // FEWEST_DIVIDED and self._genesis.model.size <= LARGEST_DIVIDED
+
+    def _add_in_parts(self, wanted: _Round) -> None:
+        """Let each worker add its own updates, and the first one keep the round's model, if that is a sum."""
+        if summands := self._call(_list_summands, wanted):
+            places = self._divide([header for header, _, _ in summands])
+            parts = {worker: [summands[place] for place in own] for worker, own in places.items()}
+            peaks = self._call_each(_find_peaks, {worker: (part,) for worker, part in parts.items()})
+            sums = self._call_each(_add, {worker: (part, peaks) for worker, part in parts.items()})
+            self._call(_combine, wanted, peaks, sums)
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
         """Return what this validator's triggers do to the certified model with this digest. **Raises** FlobcError."""
@@ -174,7 +225,7 @@ class ScoringProcesses:
             for block, parent, params in blocks:
                 if self._has_vectors(parent) and not self._has_vectors(block.header):
                     try:
-                        self._call(_aggregate, build_closed_round(block, params), parent)
+                        self._aggregate(build_closed_round(block, params), parent)
                     except FlobcError as error:
                         logger.info("fetching the model of block %d instead of computing it: %s", block.height, error)
                         with suppress(ValueError):  # so that it is not tried again
@@ -182,27 +233,61 @@ class ScoringProcesses:
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Make the workers evict these updates from their caches."""
-        self._settled.append(frozenset(updates))
+        with self._lock:
+            for settled in self._settled:
+                settled.append(frozenset(updates))
 
     def list_workers(self) -> list[int]:
         """Return the process ids of the workers."""
         with self._lock:
-            return self._pool.list_pids()
+            return [pid for pool in self._workers for pid in pool.list_pids()]
 
     def close(self) -> None:
         """Kill the workers."""
         with self._lock:
             self._closed = True
-            self._pool.kill()
+            for pool in self._workers:
+                pool.kill()
 
-    def _call(self, work: Callable[..., T], *arguments: object) -> T:
+    def _divide(self, headers: Sequence[UpdateHeader]) -> dict[int, list[int]]:
+        """Return the places of these updates by worker. New trainers go to the workers in turn."""
+        places: dict[int, list[int]] = {}
         with self._lock:
-            pool = self._pool
+            for place, header in enumerate(headers):
+                worker = self._worker_of.setdefault(header.trainer, len(self._worker_of) % len(self._workers))
+                places.setdefault(worker, []).append(place)
+        return places
+
+    def _map(
+        self, work: Callable[..., list[T]], items: Sequence[object], headers: Sequence[UpdateHeader], argument: object
+    ) -> list[T]:
+        """Give each worker the items of its own updates, and return one result for each item, in their order."""
+        places = self._divide(headers)
+        jobs = {worker: ([items[place] for place in own], argument) for worker, own in places.items()}
+        results: dict[int, T] = {}
+        for own, part in zip(places.values(), self._call_each(work, jobs), strict=True):
+            results.update(zip(own, part, strict=True))
+        return [results[place] for place in range(len(items))]
+
+    def _call_each(self, work: Callable[..., T], arguments: Mapping[int, tuple[object, ...]]) -> list[T]:
+        """Run a job on each of these workers at the same time, and return the results in the same order."""
+        calls = [partial(self._call, work, *own, worker=worker) for worker, own in arguments.items()]
+        if len(calls) <= 1:
+            return [call() for call in calls]
+        with ThreadPoolExecutor(len(calls)) as threads:
+            futures = [threads.submit(contextvars.copy_context().run, call) for call in calls]
+        return [future.result() for future in futures]
+
+    def _call(self, work: Callable[..., T], *arguments: object, worker: int = 0) -> T:
+        with self._lock:
+            pool = self._workers[worker]
+            settled = tuple(self._settled[worker])
+            self._settled[worker].clear()
             if self._closed:
                 raise TransientError("The scoring processes are closed.", RETRY_S)
         try:
             with self._metrics.time_job(work.__name__.strip("_")):
-                result: T = pool.call(_do, get_current_trace(), work, *arguments)
+                result: T = pool.call(_do, get_current_trace(), settled, work, *arguments)
                 return result
         except (WorkerDied, CancelledError) as error:
             self._replace(pool)
@@ -210,12 +295,12 @@ class ScoringProcesses:
 
     def _replace(self, broken: ProcessPool) -> None:
         with self._lock:
-            if self._pool is broken and not self._closed:
+            if broken in self._workers and not self._closed:
                 broken.kill()
-                self._pool = self._build_pool()
+                self._workers[self._workers.index(broken)] = self._build_pool()
 
     def _build_pool(self) -> ProcessPool:
-        return self._pools.build(self._settings.scorers, partial(_begin, self._settings, self._genesis))
+        return self._pools.build(1, partial(_begin, self._settings, self._genesis))
 
 
 def watch_workers(list_workers: Callable[[], Sequence[int]], loop: EventLoop) -> None:
@@ -258,10 +343,12 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     _worker = start_worker(settings, genesis)
 
 
-def _do(trace: str, work: Callable[..., T], *arguments: object) -> T:
-    """Run a job within a trace of the parent process."""
+def _do(trace: str, settled: Sequence[frozenset[bytes]], work: Callable[..., T], *arguments: object) -> T:
+    """Evict the ``settled`` updates, and run a job within a trace of the parent process."""
     try:
         with within(trace):
+            for updates in settled:
+                _worker.engine.drop_updates(updates)
             return work(*arguments)
     except (TransientError, DataError, OSError) as error:
         raise TransientError(f"A scoring process cannot continue now: {error}", RETRY_S) from error
@@ -292,13 +379,36 @@ def _explain() -> str:
     return "its scores are all 0, because the model has no finite loss on its shard, although all its data is finite."
 
 
-def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[bytes]) -> list[Vote | None]:
-    _worker.engine.drop_updates(settled)
+def _score(duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
     return _worker.scorer.score(duties, elapsed_ms)
 
 
-def _assess(duty: Assess) -> Measurement:
-    return _worker.scorer.assess(duty)
+def _list_summands(wanted: _Round) -> list[Summand]:
+    return _worker.engine.list_summands(wanted.params, wanted.body, wanted.parent, restart=wanted.restart)
+
+
+def _find_peaks(summands: Sequence[Summand]) -> Vector:
+    return _worker.engine.compute_peaks(summands)
+
+
+def _add(summands: Sequence[Summand], peaks: Sequence[Vector]) -> Float64s:
+    return _worker.engine.compute_partial_sum(summands, peaks)
+
+
+def _combine(wanted: _Round, peaks: Sequence[Vector], sums: Sequence[Float64s]) -> None:
+    _worker.engine.build_round(wanted.params, wanted.body, wanted.parent, restart=wanted.restart, sums=(peaks, sums))
+
+
+def _find_directions(duty: Assess) -> list[Vector]:
+    return _worker.scorer.find_directions(duty)
+
+
+def _compare(headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> list[list[float]]:
+    return list(_worker.engine.compute_cosines(headers, directions).tolist())
+
+
+def _assess(duty: Assess, cosines: list[list[float]] | None) -> Measurement:
+    return _worker.scorer.assess(duty, cosines)
 
 
 def _measure_triggers(model: bytes) -> list[TriggerResult]:

@@ -285,10 +285,10 @@ def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: 
 
 
 def compute_vote_delay_ms(round_timeout_ms: int) -> int:
-    """Return how long a validator may hold its votes (ROUND-5).
+    """Return how long each validator has to list an update, before the next one does (ROUND-21).
 
-    A longer delay saves records of the log, which every validator and ledger must read. Rounds seldom wait for it,
-    because all validators read their updates from the same topic.
+    A longer delay saves records of the log, which every validator and ledger must read. A round waits for it only
+    if the first validator fails.
     """
     return min(max(50, round_timeout_ms // 100), 500)
 
@@ -367,7 +367,7 @@ class ValidatorService:
         self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
         self._traces = ValidatorTraces(loop.tracer)
         self._outbox = Outbox(parts.topics.log)
-        log = TracedLog(self._outbox, self._traces)
+        log = TracedLog(self._outbox, self._traces, lambda: self.state)
         scorer = TracedScorer(parts.scorer, self._traces)
         self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
         self._follower.vote_delay_ms = compute_vote_delay_ms(self._from.state.params.sync.round_timeout_ms)
@@ -467,11 +467,8 @@ class ValidatorService:
         state = self._follower.state
         if not takes_part(state, self._key):
             return False
-        if (last := state.closed or state.scoring) is not None:
-            update = compute_update_id(header)
-            if any(decision.update == update for decision in last.body.decisions):
-                return True
-        return is_wanted(state, header)
+        last = state.closed or state.scoring
+        return (last is not None and header.update_id in last.body.updates) or is_wanted(state, header)
 
     def _relay(self, request: Request) -> None:
         """Append to the log a member's request, for example to join the chain or to leave it.

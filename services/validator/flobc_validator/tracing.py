@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
+from itertools import islice
 
 from flobc.node.topic_threads import Outbox
 from flobc.ports.scorer import Scorer
 from flobc.ports.telemetry import MAX_TRACES, NO_SPAN, Span, Tracer, spanning
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Header
-from flobc.protocol.consensus.state import ClosedRound
+from flobc.protocol.consensus.ballots import unpack_votes
+from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.messages import (
     Measurement,
     Ready,
@@ -98,7 +100,8 @@ class TracedScorer:
 class TracedLog:
     """Appends records to the log, with the trace of each vote, ready and seal."""
 
-    def __init__(self, outbox: Outbox, traces: ValidatorTraces) -> None:
+    def __init__(self, outbox: Outbox, traces: ValidatorTraces, get_state: Callable[[], ChainState]) -> None:
+        self._get_state = get_state
         self._outbox = outbox
         self._traces = traces
 
@@ -115,10 +118,10 @@ class TracedLog:
         tracer = self._traces.tracer
         traces = self._traces
         if isinstance(message, VoteBatch):
-            for vote in message.votes[:MAX_TRACES]:
-                parent = traces.updates.get(vote.update)
+            for update, vote in islice(unpack_votes(self._get_state().core.pending, message), MAX_TRACES):
+                parent = traces.updates.get(update)
                 fault = vote.fault.name.lower()
-                yield tracer.start("vote", parent, update=vote.update.hex(), score=vote.score, fault=fault)
+                yield tracer.start("vote", parent, update=update.hex(), score=vote.score, fault=fault)
         elif isinstance(message, Ready | Seal):
             name = "ready" if isinstance(message, Ready) else "seal"
             yield tracer.start(name, traces.blocks.get(message.height), height=message.height)

@@ -16,11 +16,12 @@ from flobc.errors import DataError, FlobcError, RemoteProtocolError, TransientEr
 from flobc.node import light_follower
 from flobc.node.light_follower import LightFollower
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, compute_header_digest
-from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
-from flobc.protocol.encoding import encode
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
+from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, encode_record, sign
 from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.trust import TrustState
 from tests.support.dialogue import Chain, digest, fingerprint, identity
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.light import verify_headers
@@ -107,7 +108,8 @@ class Trainer:
         assert [state.head for state in self.told] == [
             dataclasses.replace(block, body=EMPTY_BODY) for block in CHAIN.blocks[since - 1 :]
         ]
-        assert [encode(state.core) for state in self.told] == STATES[since - 1 :]
+        whole = [decode(CoreState, data) for data in STATES[since - 1 :]]
+        assert [state.core for state in self.told] == [dataclasses.replace(core, trust=TrustState()) for core in whole]
 
 
 def raising(error: Exception) -> Callable[[object], None]:

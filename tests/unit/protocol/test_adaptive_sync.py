@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from flobc.protocol.blocks import EMPTY_BODY, Closing
-from flobc.protocol.consensus.state import find_arrivals
 from flobc.protocol.sync_schemes import (
     RoundView,
     SyncParams,
@@ -110,7 +109,7 @@ def test_arrivals_are_the_lower_medians_of_the_votes_in_the_last_block():
 
 
 def test_other_schemes_do_not_look_at_arrivals():
-    assert find_arrivals(EMPTY_BODY) == ()
+    assert EMPTY_BODY.arrivals_ms == ()
     for scheme in ("bsp", "ssp", "bap"):
         params = replace(ADAPTIVE, scheme=scheme)
         assert decide(params, view(7)) == decide(params, view(7, arrive(1)))

@@ -123,6 +123,46 @@ class GetStateResponse(_message.Message):
     piece: bytes
     def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
 
+class GetStateProofRequest(_message.Message):
+    __slots__ = ("digest", "keys")
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    digest: bytes
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, digest: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class GetStateProofResponse(_message.Message):
+    __slots__ = ("contents", "piece")
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    contents: _pieces_pb2.Contents
+    piece: bytes
+    def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
+
+class ListNoticesRequest(_message.Message):
+    __slots__ = ("trainers",)
+    TRAINERS_FIELD_NUMBER: _ClassVar[int]
+    trainers: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, trainers: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class TrainerNotice(_message.Message):
+    __slots__ = ("trainer", "kind", "cause", "message")
+    TRAINER_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    trainer: bytes
+    kind: str
+    cause: str
+    message: str
+    def __init__(self, trainer: _Optional[bytes] = ..., kind: _Optional[str] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+
+class ListNoticesResponse(_message.Message):
+    __slots__ = ("notices",)
+    NOTICES_FIELD_NUMBER: _ClassVar[int]
+    notices: _containers.RepeatedCompositeFieldContainer[TrainerNotice]
+    def __init__(self, notices: _Optional[_Iterable[_Union[TrainerNotice, _Mapping]]] = ...) -> None: ...
+
 class GetGenesisRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

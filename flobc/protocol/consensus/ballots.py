@@ -1,0 +1,64 @@
+"""Ballots: a validator's votes on many updates, with one byte for each (ROUND-20).
+
+**Theory of operation.** The update headers of one batch are a *list*. Its digest covers their ids in their order. A
+ballot names a list by this digest, and an update by its place in the list. So a vote means the same in every log: where
+the list does not exist, the vote counts for nothing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from flobc.protocol.consensus.state import PendingUpdate
+from flobc.protocol.encoding import tagged
+from flobc.protocol.messages import Ballot, UpdateHeader, Verdict, Vote, VoteBatch
+
+MAX_LIST_LENGTH = 255
+"""A list has at most this many updates, so that one byte can choose another verdict for each of them, or none."""
+MAX_BALLOTS = 256
+MAX_VOTES = 4096
+"""An honest batch has at most this many votes on this many lists. It then fits into a record (WIRE-11)."""
+
+
+def compute_list_digest(headers: Sequence[UpdateHeader]) -> bytes:
+    """Return the digest by which ballots name the list of these updates."""
+    return hashlib.sha256(tagged("UpdateList", b"".join(header.update_id for header in headers))).digest()
+
+
+def pack_votes(
+    pending: Mapping[bytes, PendingUpdate], headers: Sequence[UpdateHeader], votes: Iterable[Vote]
+) -> tuple[Ballot, ...]:
+    """Return the ballots of a batch that lists ``headers``. Each vote is on one of these, or on a pending update."""
+    own = compute_list_digest(headers)
+    places = {header.update_id: place for place, header in enumerate(headers)}
+    by_list: dict[bytes, dict[int, Vote]] = {}
+    for vote in votes:
+        if vote.update in places:
+            by_list.setdefault(own, {})[places[vote.update]] = vote
+        else:
+            listed = pending[vote.update]
+            by_list.setdefault(listed.update_list, {})[listed.place] = vote
+    return tuple(_build_ballot(update_list, by_place) for update_list, by_place in by_list.items())
+
+
+def _build_ballot(update_list: bytes, votes: Mapping[int, Vote]) -> Ballot:
+    numbers: dict[Verdict, int] = {}
+    choices = bytearray(max(votes) + 1)
+    for place, vote in votes.items():
+        choices[place] = numbers.setdefault(Verdict(vote.score, vote.fault, vote.elapsed_ms), len(numbers) + 1)
+    return Ballot(update_list, tuple(numbers), bytes(choices))
+
+
+def unpack_votes(pending: Mapping[bytes, PendingUpdate], batch: VoteBatch) -> Iterator[tuple[bytes, Verdict]]:
+    """Yield the id of each update that a batch votes on, with its verdict. The batch's own list comes first."""
+    ballots = {ballot.update_list: ballot for ballot in reversed(batch.ballots)}  # the first one on a list counts
+    if (own := ballots.pop(compute_list_digest(batch.headers), None)) is not None:
+        for place, header in enumerate(batch.headers):
+            if (verdict := own.get_verdict(place)) is not None:
+                yield header.update_id, verdict
+    if ballots:
+        for update, listed in pending.items():
+            ballot = ballots.get(listed.update_list)
+            if ballot is not None and (verdict := ballot.get_verdict(listed.place)) is not None:
+                yield update, verdict

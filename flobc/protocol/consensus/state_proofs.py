@@ -1,0 +1,148 @@
+"""Prove to a trainer its own part of the state, so that its traffic does not grow with the chain (CHAIN-47).
+
+**Theory of operation.** All that the state says about one key is a *leaf*. The leaves form a Merkle tree in the order
+of their keys, and each names the key of the next one. So a leaf also proves that the keys between the two are unknown.
+The *summary* has the tree's root, and the fields of the state that are not by trainer. A header has its digest.
+
+**Source**: proofs of absence by the next key are from DNSSEC (RFC 4034, section 4).
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
+
+from flobc.errors import RemoteProtocolError
+from flobc.protocol.blocks import Header, InclusionProof
+from flobc.protocol.consensus.state import CoreState, KnownHeader, PendingUpdate
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.encoding import U32, U64, Digest, Key, compute_digest, decode, encode
+from flobc.protocol.merkle import MerkleTree, leaf_hash, verify_inclusion
+from flobc.protocol.trust import TrustState
+
+_FIRST_KEY = bytes(32)
+
+
+@dataclass(frozen=True)
+class StateLeaf:
+    """What the state has about the key of a trainer or of an invitation. The last leaf has no ``next_key``.
+
+    ``drawn`` has the bases for which the trainer is in the sample. The other fields are as in ``CoreState``.
+    """
+
+    key: Key
+    next_key: Key | None
+    entry: TrainerEntry | None
+    removed: U32 | None
+    invitations: U32 | None
+    drawn: tuple[U64, ...]
+    known: dict[bytes, KnownHeader]
+    pending: tuple[PendingUpdate, ...]
+
+
+@dataclass(frozen=True)
+class StateSummary:
+    """The state without all that is by trainer, with the number of trainers, and the size and root of the tree."""
+
+    core: CoreState
+    num_trainers: U32
+    num_leaves: U32
+    root: Digest
+
+
+@dataclass(frozen=True)
+class ProvenLeaf:
+    """An encoded ``StateLeaf`` with its path to the summary's root."""
+
+    leaf: bytes
+    inclusion: InclusionProof
+
+
+@dataclass(frozen=True)
+class StateProof:
+    """What a ledger sends to trainers instead of the state."""
+
+    summary: StateSummary
+    leaves: tuple[ProvenLeaf, ...]
+
+
+class StateTree:
+    """The summary of a core state, and proofs of its leaves."""
+
+    def __init__(self, core: CoreState) -> None:
+        self._keys = sorted({_FIRST_KEY, *core.trainers, *core.removed, *core.invitations})
+        self._leaves = [encode(leaf) for leaf in _build_leaves(core, self._keys)]
+        self._tree = MerkleTree([leaf_hash(leaf) for leaf in self._leaves])
+        common = replace(
+            core,
+            trust=TrustState(),
+            trainers={},
+            pending={},
+            known={},
+            invitations={},
+            forgets={},
+            removed={},
+            samples=dict.fromkeys(core.samples, ()),
+        )
+        self.summary = StateSummary(common, len(core.trainers), len(self._leaves), self._tree.root)
+
+    def prove(self, keys: Collection[bytes]) -> StateProof:
+        """Return the proof of what the state has about these keys of 32 bytes, or about all if there are none."""
+        indices = sorted({bisect.bisect_right(self._keys, key) - 1 for key in keys or self._keys})
+        leaves = (ProvenLeaf(self._leaves[at], InclusionProof(at, self._tree.prove(at))) for at in indices)
+        return StateProof(self.summary, tuple(leaves))
+
+
+def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
+    drawn: dict[bytes, list[int]] = defaultdict(list)
+    for base, sample in sorted(core.samples.items()):
+        for key in sample:
+            drawn[key].append(base)
+    known: dict[bytes, dict[bytes, KnownHeader]] = defaultdict(dict)
+    for identity, header in core.known.items():
+        known[header.trainer][identity] = header
+    pending: dict[bytes, list[PendingUpdate]] = defaultdict(list)
+    for _, item in sorted(core.pending.items()):
+        pending[item.header.trainer].append(item)
+    for key, next_key in zip(keys, (*keys[1:], None), strict=True):
+        standing = (core.trainers.get(key), core.removed.get(key), core.invitations.get(key))
+        yield StateLeaf(key, next_key, *standing, tuple(drawn[key]), known[key], tuple(pending[key]))
+
+
+def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes]) -> CoreState:
+    """Return the part of a header's state that a proof shows. It has no trust, and no requests to forget.
+
+    **Raises** RemoteProtocolError unless it shows all that the state has about ``keys``, or about all if there are
+    none.
+    """
+    leaves = _check_leaves(proof, header)
+    starts = [leaf.key for leaf in leaves]
+    if not keys and len(leaves) != proof.summary.num_leaves:
+        raise RemoteProtocolError("CHAIN-47", f"all {proof.summary.num_leaves} leaves", str(len(leaves)))
+    for key in keys:
+        at = bisect.bisect_right(starts, key) - 1
+        if at < 0 or ((end := leaves[at].next_key) is not None and end <= key):
+            raise RemoteProtocolError("CHAIN-47", f"a leaf for the key {key.hex()[:12]}", "none")
+    core = proof.summary.core
+    return replace(
+        core,
+        trainers={leaf.key: leaf.entry for leaf in leaves if leaf.entry is not None},
+        removed={leaf.key: leaf.removed for leaf in leaves if leaf.removed is not None},
+        invitations={leaf.key: leaf.invitations for leaf in leaves if leaf.invitations is not None},
+        samples={base: tuple(leaf.key for leaf in leaves if base in leaf.drawn) for base in core.samples},
+        known={identity: known for leaf in leaves for identity, known in leaf.known.items()},
+        pending={item.header.update_id: item for leaf in leaves for item in leaf.pending},
+    )
+
+
+def _check_leaves(proof: StateProof, header: Header) -> list[StateLeaf]:
+    """Return the distinct leaves of a proof in the order of their keys. **Raises** RemoteProtocolError."""
+    summary = proof.summary
+    if compute_digest(summary) != header.summary:
+        raise RemoteProtocolError("CHAIN-47", f"the summary of block {header.height}", "another")
+    for item in proof.leaves:
+        if not verify_inclusion(item.leaf, item.inclusion.index, summary.num_leaves, item.inclusion.path, summary.root):
+            raise RemoteProtocolError("CHAIN-47", f"a leaf of the state of block {header.height}", "another")
+    return [decode(StateLeaf, leaf) for leaf in sorted({item.leaf for item in proof.leaves})]

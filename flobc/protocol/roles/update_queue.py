@@ -1,0 +1,136 @@
+"""A validator's updates, from the arrival of their payloads until the log has its votes (ROUND-4, ROUND-5).
+
+Unlike the rest of a role, the queue changes in place. A validator has an event for each update, so a copy or a search
+at each event would take time with the square of their number. Only a change of the log's pending updates makes the
+queue look at all of its own.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+
+from flobc.protocol.consensus.state import ChainState, build_identity_key, build_round_view
+from flobc.protocol.consensus.voting import is_base_open
+from flobc.protocol.messages import UpdateHeader, Vote
+from flobc.protocol.sync_schemes import decide, get_target
+
+MAX_HEIGHTS_AHEAD = 16
+"""A validator accepts updates whose base is at most this many heights above its own newest block.
+
+The trainer can have read more of the log than the validator.
+"""
+
+
+def is_open(state: ChainState, header: UpdateHeader) -> bool:
+    """Return whether validators can vote on a well-formed update now or soon (ROUND-4)."""
+    if header.update_id in state.core.pending:
+        return True
+    if build_identity_key(header) in state.core.known:
+        return False
+    if header.base_height > state.core.height:
+        return header.base_height <= state.core.height + MAX_HEIGHTS_AHEAD
+    return is_base_open(state, header.trainer, header.base_height)
+
+
+class UpdateQueue:
+    """The updates with a complete payload. All attributes are by update id.
+
+    - ``headers``: all of them, in the order of their arrival.
+    - ``unscored``: those that wait for a scoring job.
+    - ``votes``: the validator's votes.
+    - ``unlogged``: the votes that the log lacks and can still count, as of the last ``compare``.
+    - ``unlisted``: of these, the updates that the log lacks too, with the time of their vote in ms. Oldest first.
+    """
+
+    def __init__(self) -> None:
+        self.headers: dict[bytes, UpdateHeader] = {}
+        self.unscored: dict[bytes, UpdateHeader] = {}
+        self.votes: dict[bytes, Vote] = {}
+        self.unlogged: dict[bytes, int] = {}
+        self.unlisted: dict[bytes, int] = {}
+        self._by_trainer: dict[bytes, dict[tuple[int, int], UpdateHeader]] = {}
+        self._arrivals: dict[bytes, int] = {}
+        self._counter = itertools.count()
+        self._uncompared: dict[bytes, int] = {}
+        self._compared_with: object = None
+        self._unlisted_trainers: set[bytes] = set()
+
+    def add(self, header: UpdateHeader) -> None:
+        """Add an update whose identity is new."""
+        update = header.update_id
+        self.headers[update] = self.unscored[update] = header
+        self._arrivals[update] = next(self._counter)
+        self._by_trainer.setdefault(header.trainer, {})[header.base_height, header.k] = header
+
+    def get_updates_of(self, trainer: bytes) -> dict[tuple[int, int], UpdateHeader]:
+        """Return a trainer's updates by (base height, k)."""
+        return self._by_trainer.get(trainer, {})
+
+    def start_scoring(self, updates: Iterable[bytes]) -> None:
+        """Note that a job scores these updates."""
+        for update in updates:
+            del self.unscored[update]
+
+    def score_again(self, updates: Iterable[bytes]) -> None:
+        """Note that a job gave no vote on these updates."""
+        self.unscored.update((update, self.headers[update]) for update in updates if update in self.headers)
+
+    def add_votes(self, votes: Iterable[Vote], now_ms: int) -> None:
+        """Add votes. One that comes after its update was dropped is ignored."""
+        for vote in votes:
+            if vote.update in self.headers:
+                self.unscored.pop(vote.update, None)
+                self.votes[vote.update] = vote
+                self._uncompared[vote.update] = now_ms
+
+    def vote_again(self) -> None:
+        """Note that the log has lost all votes."""
+        self._uncompared = dict.fromkeys(self.votes, 0)
+
+    def compare(self, state: ChainState, validator: bytes) -> None:
+        """Bring ``unlogged`` and ``unlisted`` up to date with the log."""
+        pending = state.core.pending
+        if pending is not self._compared_with:
+            self._compared_with = pending
+            self._uncompared = self.unlogged | self._uncompared
+            self.unlogged = {}
+            self.unlisted = {}
+            self._unlisted_trainers = set()
+        for update, voted_ms in self._uncompared.items():
+            header = self.headers.get(update)
+            if header is None:
+                continue
+            if update in pending:
+                if validator not in pending[update].votes:
+                    self.unlogged[update] = voted_ms
+            elif is_open(state, header):
+                self.unlogged[update] = self.unlisted[update] = voted_ms
+                self._unlisted_trainers.add(header.trainer)
+        self._uncompared = {}
+
+    def list_unlogged(self) -> list[Vote]:
+        """Return the votes that the log lacks, in the order in which their payloads arrived."""
+        return [self.votes[update] for update in sorted(self.unlogged, key=self._arrivals.__getitem__)]
+
+    def completes_round(self, state: ChainState) -> bool:
+        """Return whether the open round would close if all pending and all ``unlisted`` updates were decided."""
+        sync = state.params.sync
+        listed = state.listed_view
+        target = get_target(sync, listed)
+        most = len(listed.decided_trainers) + len(self._unlisted_trainers)
+        if listed.active and (target is None or most < target):  # most calls end here
+            return False
+        headers = [item.header for item in state.core.pending.values()]
+        headers += [self.headers[update] for update in self.unlisted]
+        return decide(sync, build_round_view(state, headers)) is not None
+
+    def drop_closed(self, state: ChainState) -> None:
+        """Drop the updates that no open or future round can use."""
+        for header in [header for header in self.headers.values() if not is_open(state, header)]:
+            update = header.update_id
+            del self.headers[update], self._arrivals[update]
+            del self._by_trainer[header.trainer][header.base_height, header.k]
+            self.unscored.pop(update, None)
+            self.votes.pop(update, None)
+        self._compared_with = None
