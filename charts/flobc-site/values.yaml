@@ -8,8 +8,8 @@ id: ""
 
 # From site.yaml: how many studies run at once.
 slots: 1
-# From site.yaml: the data sets by name. A path is `claim:NAME` or `claim:NAME/PATH`. Nothing that the site
-# publishes about a data set describes fewer than its `min_patients`.
+# From site.yaml: the data sets by name. A path is `claim:NAME` or `claim:NAME/PATH`. No number in a
+# report about a data set describes fewer than its `min_patients`.
 datasets: {}
 # From site.yaml: environment variables for the nodes of studies.
 environment: {}

@@ -78,6 +78,11 @@ def init(
     card = create_site(root, name, address or "", paths, slots, (_STANDING[word] for word in approve), sizes=sizes)
     path = get_card_path(root, name)
     _say_sizes(root, sizes, console)
+    if approve and paths:
+        console.warn(
+            "Standing consent covers trainings without noise, which can reveal single patients to other members; to "
+            "limit it, see `flobc docs sites`."
+        )
     hint = f"Send {path} to the federation's founder. Keep {root / SECRETS} secret, and a copy of it in a safe place."
     console.answer(
         {"directory": str(root), "card": str(path), "key": card.key.hex(), "sizes": sizes}, str(path), hint=hint

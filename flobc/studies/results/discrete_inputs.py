@@ -7,11 +7,13 @@ moves the predictions.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
-from flobc.learning.data.column_encoding import Numbers
+from flobc.learning.data.column_encoding import Numbers, read_categories
+from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.task_api.capabilities import Outcomes
 from flobc.learning.task_api.task import Examples, Indices
@@ -39,18 +41,21 @@ def is_table_solvable(inputs: int, patients: int, min_patients: int, *, hides_ce
 
 
 class DiscreteInputs:
-    """The discrete inputs that vary in the ``parts`` of a table without text, and the number of other ``quantities``.
+    """The discrete inputs that vary in the ``parts`` of a table without text.
 
-    **Shapes**: ``persons`` of all parts, (N,).
+    ``patients`` has one row for each. **Shapes**: ``persons`` of all parts, (N,).
     """
 
-    def __init__(self, encoding: TableEncoding, parts: Sequence[Examples], persons: Indices) -> None:
+    def __init__(self, encoding: TableEncoding, parts: Sequence[Examples], persons: Indices, patients: Table) -> None:
         self._persons = persons
         self._features = np.concatenate([np.asarray(part.features) for part in parts])
         self._labels = np.concatenate([part.labels for part in parts])
         self._codes: list[Indices] = []
         self._places: list[slice] = []
-        self.quantities = 0
+        self._has_quantity = False
+        # A schema that merges a rare value with others could count those that an earlier table 1 has hidden with it.
+        categories = (each for each in encoding.columns if each.kind == "category" and each.width)
+        self._counts = {count for each in categories for count in Counter(read_categories(each, patients)).values()}
         start = 0
         for column in encoding.columns:
             place = slice(start, start + column.width)
@@ -59,21 +64,28 @@ class DiscreteInputs:
             sums = (self._features[:, place] * np.cos(np.arange(column.width))).sum(1)
             values, codes = np.unique(sums, return_inverse=True)
             if column.kind != "category" and len(values) > MOST_DISCRETE_VALUES:
-                self.quantities += 1
+                self._has_quantity = True
             elif len(values) > 1:
                 self._codes.append(codes)
                 self._places.append(place)
 
     def are_solvable(
-        self, predicted: Numbers, predict: Callable[[Examples], Outcomes | None], min_patients: int
+        self, outcomes: Outcomes, predict: Callable[[Examples], Outcomes | None], min_patients: int
     ) -> bool:
-        """Return whether the metrics of the last M rows must stay at the site. **Shapes**: (M,) or (M, classes)."""
+        """Return whether the metrics of these ``outcomes``, which are those of the last rows, must stay at the site."""
+        if not self._codes:
+            return False
+        predicted = outcomes.predicted
         patients = len(np.unique(self._persons[-len(predicted) :]))
         rare = list(self._list_rare(min_patients))
-        if not is_table_solvable(len(self._codes), patients, min_patients, hides_cell=bool(rare)):
+        counts = set(self._counts)
+        if outcomes.kind == "number":  # the metrics of several models give the mean outcome of each combination
+            counts.update(_count_patients(self._find_cells(len(predicted)), self._persons[-len(predicted) :]))
+        hides_cell = bool(rare) or any(count < min_patients for count in counts)
+        if not is_table_solvable(len(self._codes), patients, min_patients, hides_cell=hides_cell):
             return False
         scores = predicted - predicted.mean(1, keepdims=True) if predicted.ndim > 1 else predicted[:, None]
-        if not self.quantities or self._compute_variance_within(scores) < _NEGLIGIBLE * scores.var(0).sum():
+        if not self._has_quantity or self._compute_variance_within(scores) < _NEGLIGIBLE * scores.var(0).sum():
             return True
         # Standard errors state the answers' sum of squares. This is how much the quantities make that sum vary.
         noise = np.sqrt(2 * patients) * self._compute_variance_within(_to_answers(predicted))
@@ -82,15 +94,17 @@ class DiscreteInputs:
     def _list_rare(self, min_patients: int) -> Iterator[tuple[int, slice]]:
         """Yield a row for each value that few patients have, and the value's place in it."""
         for codes, place in zip(self._codes, self._places, strict=True):
-            values = codes.max() + 1
-            counts = np.bincount(np.unique(self._persons * values + codes) % values)
-            for value in np.flatnonzero(counts < min_patients):
+            for value in np.flatnonzero(_count_patients(codes, self._persons) < min_patients):
                 yield int(np.argmax(codes == value)), place
+
+    def _find_cells(self, rows: int) -> Indices:
+        """Return a number for the combination of discrete inputs in each of the last ``rows``."""
+        return np.unique(np.column_stack(self._codes)[-rows:], axis=0, return_inverse=True)[1]
 
     def _compute_variance_within(self, scores: Numbers) -> float:
         """Return the variance among rows with the same discrete inputs; infinite if there are none."""
-        rows = np.column_stack(self._codes)[-len(scores) :]
-        _, cells, sizes = np.unique(rows, axis=0, return_inverse=True, return_counts=True)
+        cells = self._find_cells(len(scores))
+        sizes = np.bincount(cells)
         means = np.column_stack([np.bincount(cells, each) / sizes for each in scores.T])
         degrees = len(scores) - len(sizes)
         return float(((scores - means[cells]) ** 2).sum() / degrees) if degrees else np.inf
@@ -106,18 +120,14 @@ class DiscreteInputs:
         return float(((_to_answers(after.predicted) - _to_answers(before.predicted)).mean(0) ** 2).sum())
 
 
+def _count_patients(codes: Indices, persons: Indices) -> Indices:
+    """Return the number of patients with each code. **Shapes**: (N,) each."""
+    values = codes.max() + 1
+    return np.bincount(np.unique(persons * values + codes) % values)
+
+
 def _to_answers(predicted: Numbers) -> Numbers:
     """Return what metrics add up: numbers as (M, 1), and for logits their probabilities."""
     if predicted.ndim == 1:
         return predicted[:, None]
     return np.asarray(np.exp(predicted - np.logaddexp.reduce(predicted, axis=1, keepdims=True)))
-
-
-def has_rare_value(encoding: TableEncoding, examples: Examples, persons: Indices, min_patients: int) -> bool:
-    """Return whether an input of the model sets few patients apart from all others. **Shapes**: ``persons`` (N,)."""
-    edges = np.cumsum([column.width for column in encoding.columns if column.width])
-    for block in np.split(np.asarray(examples.features), edges[:-1], axis=1):
-        for numbers in (*block.T, block.sum(1)):  # the sum marks the values that a category does not list
-            if 0 < len(np.unique(persons[numbers != np.median(numbers)])) < min_patients:
-                return True
-    return False

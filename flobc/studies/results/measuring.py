@@ -32,7 +32,7 @@ from flobc.studies.results.cohort import (
     find_table_cohort,
 )
 from flobc.studies.results.disclosure import SURVIVAL_CLASSES, UNNAMED_OUTCOME
-from flobc.studies.results.discrete_inputs import DiscreteInputs, has_rare_value
+from flobc.studies.results.discrete_inputs import DiscreteInputs
 from flobc.studies.results.figures import (
     Characteristic,
     Estimate,
@@ -161,10 +161,9 @@ class SiteData:
     @cached_property
     def _discrete(self) -> DiscreteInputs | None:
         """None unless the model reads the columns of a table."""
-        if self._cohort.first_rows is None:
+        if self._cohort.first_rows is None or self._schema.text is not None:
             return None
-        persons = np.concatenate(self._cohort.persons)
-        return DiscreteInputs(self._schema, self.parts, persons) if self._schema.text is None else None
+        return DiscreteInputs(self._schema, self.parts, np.concatenate(self._cohort.persons), self._cohort.first_rows)
 
     def measure(
         self, task: Task, vector: Vector | None, rows: Rows, min_patients: int, alone: Vector | None = None
@@ -193,21 +192,6 @@ class SiteData:
             labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
         classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []
         return count_persons(persons), tuple(filter(None, classes))
-
-    def has_solvable_losses(self, rows: Indices, min_patients: int) -> bool:
-        """Return whether the losses on these validation rows reveal the outcomes of few patients (STUDY-17).
-
-        Each round's loss is a linear equation for the counts of all possible rows. With at most one quantity, a reader
-        can list these rows, and solve for them. The losses of a linear model also determine their gradient, which has
-        the sum of the residuals for each value of a category. **Shapes**: (N,).
-        """
-        if self._discrete is None or not len(rows) or min_patients == 1:
-            return False
-        if self._discrete.quantities <= 1:
-            return True
-        if self._encoding.get("model") != "linear":
-            return False
-        return has_rare_value(self._schema, self.parts[1][rows], self._cohort.persons[1][rows], min_patients)
 
     def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
         """Only a task's predictions say what its labels mean."""
@@ -262,7 +246,7 @@ class SiteData:
         fields: dict[str, Any] = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
         if (outcomes := self._predict(task, vector, parts)) is not None:
             if self._discrete and self._discrete.are_solvable(
-                outcomes.predicted, lambda examples: self._predict(task, vector, [examples]), min_patients
+                outcomes, lambda examples: self._predict(task, vector, [examples]), min_patients
             ):
                 return "few_alike"
             own = None if alone is None else self._predict(task, alone, parts)

@@ -124,11 +124,11 @@ def compute_interval(estimate: Estimate, scale: Scale = LINEAR, tests: int = 1) 
 
 
 @np.errstate(all="ignore")
-def fit_observed_expected(sites: Sequence[EventCount]) -> Interval:
+def fit_observed_expected(sites: Sequence[EventCount], tests: int = 1) -> Interval:
     """Return the O/E of all sites, of which some state only bounds of their events (RESULTS-16).
 
     Each site's events are binomial, and the odds of all sites are off by one factor. Patients with different risks vary
-    less than that, so the interval is a little too wide.
+    less than that, so the interval is a little too wide. :func:`compute_interval` explains ``tests``.
 
     **Source**: the likelihood of grouped data (Heitjan 1989), with the interval of its ratio.
     """
@@ -147,7 +147,7 @@ def fit_observed_expected(sites: Sequence[EventCount]) -> Interval:
         return float(patients @ special.expit(logits + shift) / (patients @ special.expit(logits)))
 
     best = optimize.minimize_scalar(compute_deviance, bounds=(-_LARGEST_SHIFT, _LARGEST_SHIFT))
-    limit = best.fun + special.chdtri(1, _ALPHA)
+    limit = best.fun + special.chdtri(1, _ALPHA / tests)
 
     def find_end(bound: float) -> float:
         if compute_deviance(bound) <= limit:

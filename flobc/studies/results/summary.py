@@ -20,6 +20,7 @@ from flobc.studies.results.pooling import (
     pool,
 )
 from flobc.studies.results.results import Results, SiteResult
+from flobc.studies.results.rounding import count_decimals
 from flobc.text.formatting import show_count
 
 Rival = Literal["minus_constant", "minus_alone"]
@@ -66,12 +67,15 @@ def show_numbers(*values: float, decimals: int | None = None) -> list[str]:
 
 
 def show_value_and_ends(interval: Interval) -> list[str]:
-    """Return an interval's numbers. An end that would round to 0 gets more digits, because its sign is a verdict."""
+    """Return an interval's numbers. An end that would round to 0 keeps one digit, because its sign is a verdict."""
     ends = interval.ends or ()
     value, *texts = show_numbers(interval.value, *ends, decimals=interval.decimals)
     return [
         value,
-        *(show_numbers(end)[0] if end and not float(text) else text for end, text in zip(ends, texts, strict=True)),
+        *(
+            show_numbers(end, decimals=count_decimals(abs(end)))[0] if end and not float(text) else text
+            for end, text in zip(ends, texts, strict=True)
+        ),
     ]
 
 
@@ -177,10 +181,10 @@ class Stratum:
         measured = tuple(each.performance for each in self.reports if each.performance)
         return build_pooled_line(measured, is_selected=self.lacks_sites and has_close_site)
 
-    def estimate_overall_ratio(self) -> Interval | None:
+    def estimate_overall_ratio(self, tests: int = 1) -> Interval | None:
         """Return the O/E with the sites that have too few events, if there are any, and all allow it (RESULTS-16)."""
         counts = list(map(_count_events, self.reports))
-        return fit_observed_expected(list(filter(None, counts))) if self.lacks_sites and all(counts) else None
+        return fit_observed_expected(list(filter(None, counts)), tests) if self.lacks_sites and all(counts) else None
 
     @property
     def lines(self) -> tuple[Line, ...]:
@@ -375,10 +379,12 @@ class PerformanceSummary:
         # Winsorising moves the slope and the mean error. Its own caution says that there is no verdict.
         is_intact = not any(each.is_winsorised for each in line.measured)
         found = {metric: each for metric in _IDEAL if is_intact and (each := line.estimate(metric))}
-        tested = {metric: line.estimate(metric, tests=len(found)) for metric in found}
         overall = stratum.estimate_overall_ratio()
         if overall is not None:
-            found["observed_expected"] = tested["observed_expected"] = overall
+            found["observed_expected"] = overall
+        tested = {metric: line.estimate(metric, tests=len(found)) for metric in found}
+        if overall is not None:
+            tested["observed_expected"] = stratum.estimate_overall_ratio(tests=len(found))
         faults = [
             f"the {self.get_title(metric)} is {show_interval(found[metric])} instead of {_IDEAL[metric]:g}"
             for metric, each in tested.items()

@@ -43,7 +43,6 @@ class Check(_Model):
         trained: The number of patients on which the site would train.
         validated: The number on which its validator would measure.
         sampled_classes: If the validator uses a sample, the patients of each class that occurs in it.
-        has_solvable_losses: Whether the validator's losses would reveal the outcomes of few patients.
         figures: The site's statistics. There are none after an error, or if the task keeps its examples to itself.
     """
 
@@ -54,7 +53,6 @@ class Check(_Model):
     trained: _Count = 0
     validated: _Count = 0
     sampled_classes: tuple[_Count, ...] = ()
-    has_solvable_losses: bool = False
     figures: SketchedFigures | SiteFigures | None = None
 
     @property

@@ -10,6 +10,7 @@ A consent needs an approval, by a steward or by a rule, and a check of the data.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
@@ -53,6 +54,12 @@ SERVE_S = 24 * 3600
 """This long after it has the model, a site still serves it to the others. This too outlasts a night."""
 QUOTA_S = 7 * 24 * 3600
 """Standing consent gives each proposer one quota in this time: 200 small studies, or 8 of the largest."""
+MAX_IDLE_S = 8 * 24 * 3600
+"""A member's studies may hold slots this long without a result: the default week for answers, and a day to start."""
+LONG_HOLD_S = 24 * 3600
+"""After this, a steward hears of a study that keeps another member waiting. Most trainings end within hours."""
+MAX_MEASURED_MODELS = 4
+"""Each model's metrics are further equations for the same patients. ADR 86 has what they reveal together."""
 
 Wait = Literal["steward", "check", "turn"]
 """What an unanswered study waits for. Its turn comes with a free slot, after the earlier studies of its series."""
@@ -80,6 +87,10 @@ class Participation:
         report: What the site publishes at the end.
         protocol: The study's protocol version.
         sums: The terms of the study's sums. A state of format 1 lacks them until ``apply_board`` adds them.
+        proposer: The name of the member that proposed the study. A state of format 1 lacks it.
+        measures_model: Whether the site reports the metrics of a model without training it in this study.
+        slot_taken_s: When the consent took a slot, in seconds since 1970, or None.
+        slot_freed_s: When the study gave it back, or None.
     """
 
     study: Digest
@@ -102,6 +113,17 @@ class Participation:
     report: Report | None = None
     protocol: U16 = PROTOCOL_VERSION
     sums: SumTerms = field(default_factory=SumTerms)
+    proposer: str = ""
+    measures_model: bool = False
+    slot_taken_s: U64 | None = None
+    slot_freed_s: U64 | None = None
+
+    @property
+    def idle_s(self) -> int:
+        """How long the study has held a slot, if it has ended without a result."""
+        if self.report or self.slot_taken_s is None or self.slot_freed_s is None:
+            return 0
+        return self.slot_freed_s - self.slot_taken_s
 
     @property
     def is_exact(self) -> bool:
@@ -134,7 +156,8 @@ class SiteState:
     Attributes:
         key: Its public key.
         approved: The approvals that wait for their check or their turn.
-        pauses: By data set, the unfit or forgotten study that has ended its standing consent. See ``find_pause``.
+        pauses: By data set, the forgotten study that has ended its standing consent. See ``list_pauses``.
+        unfit: By data set and proposer, the study whose check has ended standing consent for that member.
     """
 
     FORMAT: ClassVar[str] = "flobc-site"
@@ -144,6 +167,7 @@ class SiteState:
     participations: tuple[Participation, ...] = ()
     approved: tuple[Approval, ...] = ()
     pauses: dict[str, str] = field(default_factory=dict)
+    unfit: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def find_approval(self, study: bytes) -> Approval | None:
         """Return the approval of a study that the site has not used yet, or None."""
@@ -323,6 +347,7 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
         elif item.end is None and (listed := board.studies.get(item.study)) and listed.stop:
             state = _set(state, _end(item, Status(item.study, "withdrawn", "its proposer stopped the study")))
+    state = _time_slots(state, now_s)
     if has_forgotten(state, board):
         return state
     unanswered = list_unanswered(state, board, now_s)
@@ -336,7 +361,17 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
             new = (item for item in state.participations[known_before:] if item.consent)
             if all(item.cohort == describe_cohort(site.checks[study.id]) for item in new):
                 state = _answer(site, state, board, study, now_s)
-    return _use_approvals(site, state, board, {study.id for study in unanswered})
+    return _time_slots(_use_approvals(site, state, board, {study.id for study in unanswered}), now_s)
+
+
+def _time_slots(state: SiteState, now_s: int) -> SiteState:
+    """Return the state with the time of each slot that was taken or freed since the last call."""
+    for item in state.participations:
+        if item.slot_taken_s is None and _list_slots([item]):
+            state = _set(state, replace(item, slot_taken_s=now_s))
+        elif item.slot_taken_s is not None and item.slot_freed_s is None and item.end:
+            state = _set(state, replace(item, slot_freed_s=now_s))
+    return state
 
 
 def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
@@ -396,21 +431,38 @@ def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStu
     return "check" if check is None and _has_its_turn(state, board, study) else "turn"
 
 
+def list_blocking(site: Site, state: SiteState, board: Board, now_s: int) -> list[Participation]:
+    """Return the studies that have long held a slot by standing consent, while another member's waits for one.
+
+    Only a steward ends them. Otherwise any member could end a long training by proposing another.
+    """
+    if len(_list_slots(state.participations)) < site.policy.slots:
+        return []
+    waiting = {study.proposer for study in list_unanswered(state, board, now_s) if study.proposal.rounds}
+    others = (
+        item for item in state.participations if waiting - {item.proposer} and not (item.end or item.approved_code)
+    )
+    return [item for item in others if item.slot_taken_s is not None and now_s > item.slot_taken_s + LONG_HOLD_S]
+
+
 def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> SiteState:
     """Return the state after the check of an unanswered study."""
     check = site.checks[study.id]
     dataset = study.proposal.dataset
+    unfit = state.unfit.get(dataset, {})
     is_free = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
     if (approval := state.find_approval(study.id)) is not None:
         if not (approval.covers(check) and is_free):  # the steward can fix an error, and approve again
             return state
-        state = replace(state, pauses={name: cause for name, cause in state.pauses.items() if name != dataset})
+        pauses = {name: cause for name, cause in state.pauses.items() if name != dataset}
+        unfit = {name: cause for name, cause in unfit.items() if name != study.proposer}
+        state = replace(state, pauses=pauses, unfit={**state.unfit, dataset: unfit})
         return _set(
             state, replace(_build_participation(site, state, board, study), approved_code=_name_approval(state, study))
         )
     rules = _list_rules(site, state, board, study, now_s)
     if rules and any(item.topic not in WITHOUT_VALUES for item in check.doubts):
-        state = replace(state, pauses={**state.pauses, dataset: study.proposal.name})
+        state = replace(state, unfit={**state.unfit, dataset: {**unfit, study.proposer: study.proposal.name}})
     if rules and check.error:
         return decline(state, study, describe_misfit(check.error))
     if is_free and _accepts(rules, check, state, study):
@@ -509,23 +561,43 @@ def find_exposure(state: SiteState, board: Board, study: ProposedStudy, data: st
 
 
 def record_crash(state: SiteState, study: bytes) -> SiteState:
-    """Return the state in which a running study has failed because its nodes keep ending. See ``find_pause``."""
+    """Return the state in which a running study has failed because its nodes keep ending. See ``list_pauses``."""
     state = settle(state, Status(study, "failed", "its nodes keep failing; the site's operator has the details"), None)
     return _set(state, replace(next(item for item in state.participations if item.study == study), has_crashed=True))
 
 
-def find_pause(state: SiteState, dataset: str) -> str | None:
-    """Return the study after which a data set has no standing consent until a steward approves one (STUDY-9).
+def list_pauses(state: SiteState, dataset: str) -> dict[str, str]:
+    """Return by member the study since which it has no standing consent for a data set (STUDY-9).
+
+    The empty name stands for all members. A pause ends when a steward approves a study of that member.
 
     A proposer can choose a schema that fits only if no row has a certain value. So each failed check and each crash
-    tells it something about the data, without any noise.
+    tells it something about the data, without any noise. It can also keep the slots from the other members.
     """
-    if dataset in state.pauses:
-        return state.pauses[dataset]
-    for item in reversed(state.participations):
-        if item.dataset == dataset and (item.has_crashed or item.approved_code):
-            return item.name if item.has_crashed else None
-    return None
+    pauses: dict[str, str] = {}
+    idle_s: Counter[str] = Counter()
+    for item in (each for each in state.participations if each.dataset == dataset):
+        if item.approved_code:
+            pauses = {name: cause for name, cause in pauses.items() if name not in ("", item.proposer)}
+            del idle_s[item.proposer]
+        else:
+            idle_s[item.proposer] += item.idle_s
+        if item.has_crashed or idle_s[item.proposer] > MAX_IDLE_S:
+            pauses.setdefault(item.proposer, item.name)
+    forgotten = {"": state.pauses[dataset]} if dataset in state.pauses else {}
+    return pauses | state.unfit.get(dataset, {}) | forgotten
+
+
+def has_measured_enough(state: SiteState, dataset: str) -> bool:
+    """Return whether a steward must decide about the next model that the site would only measure (STUDY-9).
+
+    All proposers count together, because every member reads every report.
+    """
+    measured = 0
+    for item in state.participations:
+        if item.dataset == dataset and item.measures_model and item.consent and (item.report or not item.end):
+            measured = 0 if item.approved_code else measured + 1
+    return measured >= MAX_MEASURED_MODELS
 
 
 def describe_departures(study: StartedStudy, board: Board) -> str | None:
@@ -654,7 +726,18 @@ def _reserve(study: ProposedStudy, name: str) -> Participation:
     item = Participation(
         study.id, proposal.name, proposal.dataset, noise, updates, expires_s, sums=build_sum_terms(proposal)
     )
-    return replace(item, is_scored_on=not updates, has_chain=bool(proposal.rounds), protocol=proposal.genesis.version)
+    return replace(
+        item,
+        is_scored_on=not updates,
+        has_chain=bool(proposal.rounds),
+        protocol=proposal.genesis.version,
+        proposer=study.proposer,
+        measures_model=_only_measures_model(study, name),
+    )
+
+
+def _only_measures_model(study: ProposedStudy, name: str) -> bool:
+    return study.proposal.kind != "description" and name not in study.proposal.trainers
 
 
 def _describe_old(protocol: int) -> str:
@@ -684,16 +767,23 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
     """Return the rules of standing consent that a proposal matches."""
     name = study.proposal.dataset
     dataset = site.policy.datasets.get(name)
-    if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S or find_pause(state, name):
+    if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S:
+        return []
+    if list_pauses(state, name).keys() & {"", study.proposer}:
+        return []
+    card = study.version.get_card(state.key)
+    if _only_measures_model(study, card.name) and has_measured_enough(state, name):
         return []
     if not is_current(study.proposal.genesis.version) or has_used_quota(state, study, now_s):
         return []
     approval = (name, _name_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
+    has_exact_losses = bool(card.address) and dataset.validation_path == dataset.path
     rules = [
         rule
         for rule in dataset.approve
-        if rule.matches(study, _get_name(state, study), dataset.delta, is_reviewed=is_reviewed)
+        if rule.matches(study, card.name, dataset.delta, is_reviewed=is_reviewed)
+        and (rule.max_epsilon is None or not has_exact_losses)
         and _is_start_agreed(board, study, rule.min_sites)
     ]
     return rules if rules and not find_conflicts(site, state, board, study) else []

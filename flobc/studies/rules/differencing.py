@@ -1,7 +1,7 @@
 """Keep a site's reports from being subtracted from each other (STUDY-17).
 
 If the included patients or their outcomes differ by few from what earlier reports have counted, a steward must decide.
-If only another part of the report does, such as one column of table 1 in a subgroup, the site withholds that part.
+Any other part of the report that does, such as one column of table 1, is withheld whatever the steward decides.
 """
 
 from __future__ import annotations
@@ -121,16 +121,21 @@ def describe_difference(
 def list_disclosing_parts(
     new: CohortSummary, outcome: str, earlier: Collection[CohortSummary], min_patients: int
 ) -> tuple[str, ...]:
-    """Return the parts that a report must withhold, given that :func:`describe_difference` has found nothing."""
+    """Return the parts that a report must withhold. The included patients and their ``outcome`` always leave."""
     shown = {_INCLUDED, outcome}
     shared = _list_shared(new, earlier)
     changed = [old for old in earlier if not _has_same_population(new, old) and old.criteria == new.criteria]
+    # A repetition has no new set of patients, but would describe the few by which the first report differed.
+    repeated = [old for old in earlier if old.sketches.get(_INCLUDED) == new.sketches.get(_INCLUDED)]
     withheld = []
     compared = new.sketches.keys() - shown if earlier else new.sketches.keys() & {new.split_by}
     for part in sorted(compared, key=lambda name: (name not in shared, name)):
         is_close = any(_has_close_count(new, old, part, min_patients) for old in changed)
         is_bounded = _combines_hidden_cells(new, earlier, part, min_patients)
-        if is_close or is_bounded or _discloses(new, shown & shared | {part}, earlier, min_patients):
+        was_withheld = any(part in old.withheld for old in repeated) and not any(
+            part in old.sketches for old in repeated
+        )
+        if was_withheld or is_close or is_bounded or _discloses(new, shown & shared | {part}, earlier, min_patients):
             withheld.append(part)
         else:
             shown.add(part)

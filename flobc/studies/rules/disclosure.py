@@ -73,13 +73,6 @@ def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
-    if trains and may_validate(dataset, check) and check.has_solvable_losses:
-        sentence = (
-            "Anyone with the models may work out the outcomes of single patients from the losses that the site's "
-            "validator publishes, because at most one input has many values, or because the model is linear and "
-            f"fewer than {fewest} validation patients have some value."
-        )
-        yield Finding(topic="columns", level="warning", sentence=sentence)
 
 
 def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: int) -> Check:
@@ -87,7 +80,7 @@ def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: i
     figures = check.figures
     outcome = figures.outcome.name if figures and figures.outcome else ""
     if sentence := describe_difference(cohort, outcome, earlier, min_patients):
-        return _add_findings(check, Finding(topic="size", level="warning", sentence=sentence[:MAX_SENTENCE]))
+        check = _add_findings(check, Finding(topic="size", level="warning", sentence=sentence[:MAX_SENTENCE]))
     parts = list_disclosing_parts(cohort, outcome, earlier.values(), min_patients)
     if figures is None or not parts:
         return check

@@ -46,8 +46,8 @@ class Rule(FileModel):
     min_sites: Annotated[int, parsed(whole(1))] = 3
     min_validators: Annotated[int, parsed(whole(1))] = FEWEST_VALIDATORS
     min_examples: Annotated[int, parsed(whole(0))] = FEWEST_EXAMPLES
-    # Each round reveals more, and a study holds its slot until the last one.
-    max_rounds: Annotated[int, parsed(whole(1))] = 200
+    # Each round reveals more, and a study holds its slot until the last one. With 0, the site only measures.
+    max_rounds: Annotated[int, parsed(whole(0))] = 200
     max_epsilon: Annotated[float | None, parsed(number(above=True))] = None
 
     def matches(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> bool:
@@ -106,7 +106,7 @@ def has_unusual_codes(schema: bytes) -> bool:
 class DatasetPolicy(FileModel):
     """A data set. ``epsilon`` at ``delta`` is its budget for all studies; ``validation`` is other data to score on.
 
-    Nothing that the site publishes about it describes fewer than ``min_patients`` persons (STUDY-17). With
+    No count or statistic in a report describes fewer than ``min_patients`` persons (STUDY-17). With
     ``require_secure_aggregation``, it trains only in studies that mask its updates (STUDY-10).
     """
 

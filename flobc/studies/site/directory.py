@@ -49,10 +49,11 @@ slots: {slots}  # studies at once; each needs one port, counted from the card's
 _DATASET = """\
   {name}:
     path: {path}
-    # min_patients: 5  # nothing that the site publishes describes fewer
+    # min_patients: 5  # no number in a report describes fewer
     # require_secure_aggregation: true  # train only in studies that reveal only sums of the sites' updates
     # epsilon: 8  # the privacy budget of all studies together
     # Standing consent, such as {{code: none, from: [north], min_sites: 3}}. A steward decides about other studies.
+    # A training can reveal single patients, unless a rule has max_epsilon. With max_rounds: 0, it covers no training.
     approve: [{rules}]
 """
 

@@ -25,7 +25,7 @@ from flobc.studies.rules.consent import (
     compute_spent,
     compute_spent_with,
     find_conflicts,
-    find_pause,
+    list_pauses,
     list_trainings,
 )
 from flobc.studies.rules.disclosure import release_figures
@@ -270,7 +270,7 @@ def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
             delta=dataset.delta,
             min_patients=dataset.min_patients,
             spent=spent if isfinite(spent) else None,
-            has_standing_consent=bool(dataset.approve) and find_pause(state, name) is None,
+            has_standing_consent=bool(dataset.approve) and "" not in list_pauses(state, name),
             masked_sums={item.name: item.sums.trainers for item in masked if item.dataset == name},
         )
     return views

@@ -33,7 +33,7 @@ from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
 from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.results.figures import SiteFigures
-from flobc.studies.rules.consent import compute_trainer_budget
+from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_budget
 from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.rules.policy import FEWEST_EXAMPLES, MEAN, has_unusual_codes
 from flobc.studies.rules.recomputing import count_update_bytes
@@ -383,7 +383,7 @@ def _show_privacy(review: Review) -> str:
     privacy = review.study.proposal.genesis.params.privacy
     epsilon = compute_trainer_budget(review.study)
     if epsilon is None:
-        return "no differential privacy, so updates and models may reveal examples"
+        return "no differential privacy, so updates, models and losses can reveal single patients"
     asked = f"epsilon {epsilon:.3g} at delta {privacy.delta / PICO:g}"
     dataset = review.dataset
     if dataset is None or dataset.spent is None:
@@ -459,6 +459,11 @@ def _list_cautions(review: Review) -> Iterator[str]:
         yield "the download fails unless site.yaml lists the hub under hosts, or shares a cache (flobc docs sites)"
     if review.study.options and review.study.options.where:
         yield "two studies whose criteria differ by few patients reveal these patients; compare it with earlier ones"
+    if proposal.kind != "description" and review.overview.name not in proposal.trainers:
+        yield (
+            "the metrics of many models together can reveal single patients, so standing consent measures at most "
+            f"{MAX_MEASURED_MODELS} until a steward approves another"
+        )
     if proposal.start is not None and not proposal.start.study:
         yield "the proposer has chosen the first model's weights, with which it can ask about single patients"
     if proposal.rounds:
@@ -469,6 +474,12 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     proposal = review.study.proposal
     if (rule := proposal.genesis.params.aggregation.rule) != MEAN:
         yield f"the rule {rule} may make a step from fewer sites than the minimum, so models may reveal single updates"
+    has_budget = review.dataset is not None and review.dataset.budget is not None
+    if proposal.genesis.params.privacy.noise and not has_budget and review.overview.name in _list_validators(review):
+        yield (
+            "the losses of this site's validator have no noise, and can reveal single patients; to prevent this, set "
+            "validation or epsilon in site.yaml"
+        )
     if not has_scores(proposal.genesis):
         yield "no update is scored, so a site with a mistake keeps its weight, and one site can stop all progress"
     for variation in list_variations(proposal):

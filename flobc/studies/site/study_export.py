@@ -13,6 +13,7 @@ The folder of a series has its own page, and such a folder for each of its studi
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -114,7 +115,8 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
         require_regular_files(folder)
         _read_manifest(folder)  # first, because a later format may have other records
         if (folder / STUDY).exists():
-            return _verify_study(folder, federation_id, _find_oldest_format([folder], federation_id))
+            outcome = _read_outcome(folder, federation_id)
+            return _verify_study(folder, outcome, _find_oldest_format([outcome]))
         return _verify_series(folder, federation_id)
     except VersionError:
         raise
@@ -158,9 +160,9 @@ def _read_outcome(folder: Path, federation_id: bytes | None) -> Outcome:
     return read_outcome(OutcomeProof(proof, records, ()), federation_id)
 
 
-def _find_oldest_format(folders: list[Path], federation_id: bytes | None) -> int:
+def _find_oldest_format(outcomes: Iterable[Outcome]) -> int:
     """Return the oldest page format that a signed report names. Removing reports cannot lower it (RESULTS-13)."""
-    reports = (report for folder in folders for report in _read_outcome(folder, federation_id).reports.values())
+    reports = (report for outcome in outcomes for report in outcome.reports.values())
     return min((report.page_format for report in reports), default=PAGE_FORMAT)
 
 
@@ -182,9 +184,8 @@ def _check_page(results: Results, folder: Path, oldest: int) -> tuple[list[str],
     return [*FILES, RESULTS_MANIFEST] if is_plain else [*FILES], []
 
 
-def _verify_study(folder: Path, federation_id: bytes | None, oldest: int) -> ExportReport:
+def _verify_study(folder: Path, outcome: Outcome, oldest: int) -> ExportReport:
     _, release = _read_manifest(folder)
-    outcome = _read_outcome(folder, federation_id)
     study = outcome.study
     result = verify_result(study, folder) if (folder / CHAIN).exists() or (folder / MODEL).exists() else None
     delivery = read_delivery(outcome, folder / CHAIN if result else None)
@@ -207,9 +208,9 @@ def _verify_study(folder: Path, federation_id: bytes | None, oldest: int) -> Exp
 
 def _verify_series(folder: Path, federation_id: bytes | None) -> ExportReport:
     require(not any((folder / name).exists() for name in (MODEL, CHAIN, REPORTS)), f"it has no {STUDY}")
-    paths = sorted((folder / FOLDS).glob("[!.]*"))
-    oldest = _find_oldest_format(paths, federation_id)
-    folds = {f"{FOLDS}/{path.name}": _verify_study(path, federation_id, oldest) for path in paths}
+    outcomes = {path: _read_outcome(path, federation_id) for path in sorted((folder / FOLDS).glob("[!.]*"))}
+    oldest = _find_oldest_format(outcomes.values())
+    folds = {f"{FOLDS}/{path.name}": _verify_study(path, outcome, oldest) for path, outcome in outcomes.items()}
     deliveries = tuple(fold.deliveries[0] for fold in folds.values())
     results = build_series_results(deliveries)
     proven, unchecked = _check_page(results, folder, oldest)

@@ -19,9 +19,10 @@ from flobc.learning.data.column_encoding import (
     recognise_kind,
 )
 from flobc.learning.data.csv_tables import Table
-from flobc.learning.data.disclosure import Persons, winsorise
+from flobc.learning.data.disclosure import Persons, identify_persons, winsorise
 from flobc.learning.data.eligibility import select_eligible
 from flobc.learning.data.loader import describe_left_out, read_schema, read_tables
+from flobc.learning.data.repeated_ids import find_person_column
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_code, find_suspected_codes
 from flobc.learning.data.table_encoding import Label, TableEncoding, drop_unlabelled
 from flobc.learning.data.task_uri import TaskUri, parse_criterion
@@ -83,9 +84,12 @@ class TableCheck:
                 "would show the values of single patients, or who is in the study."
             )
             yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
+        yield from _compare_persons(persons, schema)
         target = () if label.classes else (label.column,)
         for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
             alone = TableEncoding(Label(label.name, classes=("",)), (column,))  # no class is compared
+            if self._options.where and column.kind == "number" and self._fits_whole_table(alone):
+                continue
             common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
             for sentence in common or compare_with_schema(table, alone, "the study"):
                 text = sentence if common else f"Because of a few patients, {sentence}"
@@ -94,6 +98,26 @@ class TableCheck:
                 )
         for sentence in describe_left_out(self._path):
             yield Finding(topic="data", level="warning", sentence=sentence[:MAX_SENTENCE])
+
+    def _fits_whole_table(self, schema: TableEncoding) -> bool:
+        """The schema may describe the whole cohort, from which a subgroup differs by nature."""
+        try:
+            return not compare_with_schema(self._table, schema, "the study")
+        except DataError:  # of a row that the study does not read
+            return False
+
+
+def _compare_persons(persons: Persons, schema: TableEncoding) -> Iterator[Finding]:
+    """If a schema makes each visit a patient, one patient with five visits passes the threshold."""
+    table = persons.table
+    columns = [Column(name, "unused") for name in table.columns]
+    own = find_person_column(table, columns, schema.encode_labels(table))
+    if persons.min_patients > 1 and len(np.unique(identify_persons(table, own))) < len(np.unique(persons.numbers)):
+        sentence = (
+            f"The study counts rows with the same {own!r} as different patients. If this column identifies patients, "
+            "the report can show a single one."
+        )
+        yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
 
 
 def _identifies_persons(column: Column, persons: Persons) -> bool:

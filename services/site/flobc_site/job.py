@@ -233,16 +233,12 @@ class Job:
     def _limit_to_sample(self, counted: Check, task: Task, splits: Splits) -> Check:
         """A validator's losses are public, and hide a patient only among those of its sample."""
         size = get_sample_size(self._genesis)
-        data = SiteData(splits, *read_origin(task))
-        rows = np.arange(len(splits.validation))
-        if size is not None and size < len(rows):
-            sentence = f"In this study, {describe_sample(size)}."
-            self._findings.append(Finding(topic="size", level="note", sentence=sentence))
-            rows = choose_sample(splits.validation, size)
-            patients, classes = data.count_sample(task, self._first, rows)
-            counted = counted.model_copy(update={"validated": patients, "sampled_classes": classes})
-        is_solvable = data.has_solvable_losses(rows, self.plan.min_patients)
-        return counted.model_copy(update={"has_solvable_losses": is_solvable})
+        if size is None or size >= len(splits.validation):
+            return counted
+        self._findings.append(Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(size)}."))
+        rows = choose_sample(splits.validation, size)
+        patients, classes = SiteData(splits, *read_origin(task)).count_sample(task, self._first, rows)
+        return counted.model_copy(update={"validated": patients, "sampled_classes": classes})
 
     def _open_task(self, part: str, role: str) -> Task:
         hardware = self.plan.choose_hardware(role)

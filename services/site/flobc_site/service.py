@@ -48,12 +48,13 @@ from flobc.studies.rules.consent import (
     decline,
     describe_wait,
     find_obstacle,
-    find_pause,
     find_refusal,
     find_unknown_consent,
     finish,
     has_forgotten,
     has_used_quota,
+    list_blocking,
+    list_pauses,
     list_to_check,
     list_unanswered,
     list_unpublished,
@@ -517,11 +518,13 @@ class SiteService:
 
     def _list_waits_for_steward(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
         for name, dataset in self._policy.datasets.items():
-            if dataset.approve and (study := find_pause(self._state, name)):
-                yield (
-                    f"The study {study} did not fit the data set {name}, or the site has lost its record. The data "
-                    "set now has no standing consent until a steward approves a study."
-                )
+            for member, study in list_pauses(self._state, name).items() if dataset.approve else ():
+                yield _describe_pause(name, member, study)
+        for item in list_blocking(site, self._state, board, now_s):
+            yield (
+                f"The study {item.name} has held a slot for over a day, and another member's study waits; raise slots "
+                f"in site.yaml, or leave it with: flobc study decline {item.name} --reason TEXT"
+            )
         for item in self._state.participations:
             if self._has_other_data(site, item):
                 yield (
@@ -638,3 +641,15 @@ def run_site(
             presence.stop()
     if not signals:
         raise FlobcError("A Kafka reader has died, so the site ends; start it again.")
+
+
+def _describe_pause(dataset: str, member: str, study: str) -> str:
+    if not member:
+        return (
+            f"The study {study} did not fit the data set {dataset}, or the site has lost its record. The data set now "
+            "has no standing consent until a steward approves a study."
+        )
+    return (
+        f"The study {study} did not fit the data set {dataset}, or held a slot too long without a result. So {member} "
+        "has no standing consent until a steward approves a study of this member."
+    )

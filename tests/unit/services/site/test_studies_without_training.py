@@ -470,6 +470,4 @@ def test_a_survival_model_is_validated_without_code(sites):
     sites.settle()
     checks = {name: site.get_view("cox").check for name, site in sites.items()}
     assert {name: check.patients for name, check in checks.items()} == SIZES
-    for check in checks.values():
-        (finding,) = check.findings
-        assert "from the losses" in finding.sentence  # STUDY-17: the age is the only quantity
+    assert not any(check.findings for check in checks.values())

@@ -8,6 +8,8 @@ from scipy import special
 
 from flobc import Outcomes
 from flobc.studies.results import disclosure, performance
+from flobc.studies.results.rounding import count_decimals
+from flobc.studies.rules.consent import MAX_MEASURED_MODELS
 from tests.support.simulated_patients import release_outcomes, release_risks
 
 EFFECTS = np.array([[0, 0.9, 2.3], [0, 0.53, 0], [0, -0.71, 0], [0, 0.31, 0]])
@@ -102,3 +104,26 @@ def test_neither_the_brier_score_nor_the_site_alone_counts_a_hidden_class(rare):
     assert ("brier" in release_outcomes(outcomes).performance.metrics) == (rare == 5)
     measured = performance.measure_outcomes(outcomes, np.arange(100), 5, draw_three_classes([0.3, 0.6, 0.1], rare))
     assert bool(measured.metrics["accuracy"].minus_alone) == (rare == 5)
+
+
+def compute_uncertainty(models, generator):
+    """Return the posterior SD of one outcome, whose prior SD is 1, for an attacker who knows all inputs."""
+    cells = np.append(0, 1 + np.arange(119) % 15)
+    observed = generator.normal(size=120)
+    precision = np.eye(120)
+    for predicted in generator.normal(size=(models, 16))[:, cells]:
+        released = release_outcomes(Outcomes("number", predicted, observed)).performance
+        order = np.lexsort((np.random.default_rng(0).permutation(120), predicted))
+        equations = [((predicted - predicted.mean()) / (120 * predicted.var()), released.metrics["slope"].model)]
+        for rows, group in zip(np.split(order, 6), released.groups, strict=True):
+            equations.append((np.bincount(rows, minlength=120) / len(rows), group.observed))
+        for factors, estimate in equations:
+            precision += np.outer(factors, factors) * 12 * 100 ** count_decimals(estimate.error)
+    return np.sqrt(np.linalg.inv(precision)[0, 0])
+
+
+def test_rounding_protects_a_patient_from_the_models_of_standing_consent_but_not_from_many():
+    """STUDY-9."""
+    generator = np.random.default_rng(0)
+    assert np.mean([compute_uncertainty(MAX_MEASURED_MODELS, generator) for _ in range(10)]) > 0.6
+    assert compute_uncertainty(32, generator) < 0.2

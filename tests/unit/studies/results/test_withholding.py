@@ -5,6 +5,7 @@ import pytest
 from scipy import special
 
 from flobc.studies.results.figures import parse_figures
+from flobc.studies.results.pooling import EventCount, fit_observed_expected
 from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.results.summary import PerformanceSummary
 from flobc.studies.results.tables import build_tables
@@ -81,3 +82,9 @@ def test_sites_without_any_event_have_a_ratio():
 def test_a_headline_begins_with_its_handful_of_events(events, start):
     """RESULTS-12."""
     assert summarise(report(200, events)).list_headlines()[0].startswith(start)
+
+
+def test_the_ratio_of_all_sites_allows_for_the_other_test_of_calibration():
+    """RESULTS-16. The events are 2.1 standard errors above the expected ones."""
+    alone, adjusted = (fit_observed_expected([EventCount(10_000, 1000, 1063, 1063)], tests) for tests in (1, 2))
+    assert adjusted.ends[0] < 1 < alone.ends[0]

@@ -10,13 +10,17 @@ from flobc.studies.results.figures import Cell, Characteristic
 from flobc.studies.rules.board import apply_record
 from flobc.studies.rules.checks import Check, Finding, SiteMeasurement
 from flobc.studies.rules.consent import (
+    LONG_HOLD_S,
+    MAX_IDLE_S,
+    MAX_MEASURED_MODELS,
     QUOTA_S,
     approve,
     compute_spent,
     decline,
     find_exposure,
-    find_pause,
     finish,
+    list_blocking,
+    list_pauses,
     list_to_check,
 )
 from flobc.studies.rules.disclosure import CohortSummary, Exposure, build_report, judge_check, may_validate
@@ -91,11 +95,11 @@ def test_a_warning_needs_a_steward():
     sites = Sites(STANDING)
     study = propose_with(sites, find("units", "warning"), build_proposal())
     assert "south" not in {*study.consents, *study.statuses}
-    assert find_pause(sites.states["south"], "patients") == "relapse"
+    assert list_pauses(sites.states["south"], "patients") == {"north": "relapse"}
     sites.states["south"] = approve(sites.sites["south"], sites.states["south"], sites.board, study.proposed.id, 0)
     sites.step()
     assert "south" in sites.board.find_study("relapse").consents
-    assert find_pause(sites.states["south"], "patients") is None
+    assert list_pauses(sites.states["south"], "patients") == {}
 
 
 def test_nothing_is_consented_without_a_check_and_no_code_is_checked_without_an_approval():
@@ -166,6 +170,8 @@ def test_a_description_takes_no_slot_but_ends_a_finite_epsilon():
         ("{}", build_description(genesis=replace(GENESIS, task="data:patients?where=age>18"))),
         ("{}", start_from(build_description(), study="")),
         ("{}", build_proposal(keep_updates=True)),
+        ("{max_rounds: 0}", build_proposal()),
+        ("{max_epsilon: 9}", build_proposal(noise=5_000_000)),  # its validator's losses have no noise
         ("{max_epsilon: 9}", build_description()),
         ("{max_epsilon: 9}", build_proposal(noise=5_000_000, held_out=("south",))),
     ],
@@ -337,3 +343,56 @@ def test_reports_free_the_quota_but_standing_consent_gives_one_a_week(monkeypatc
     assert not sites.propose(build_proposal("third", deadline_s=2 * QUOTA_S)).consents
     sites.step(QUOTA_S + 1)
     assert len(sites.board.find_study("third").consents) == 4
+
+
+def propose_as(sites, member, proposal, now_s=0):
+    sites.publish(sign(member, replace(proposal, deadline_s=now_s + MAX_IDLE_S)))
+    sites.step(now_s)
+    return sites.board.find_study(proposal.name)
+
+
+def test_a_failed_check_pauses_only_its_proposer():
+    """STUDY-9."""
+    sites = Sites(STANDING)
+    propose_with(sites, find("codes"), build_proposal())
+    assert "south" in propose_as(sites, "west", build_description()).consents
+    other = propose_as(sites, "west", build_description("coded", files=CODE))
+    sites.states["south"] = approve(sites.sites["south"], sites.states["south"], sites.board, other.proposed.id, 0)
+    assert "south" not in sites.propose(build_description("again")).consents
+    assert "south" in sites.board.find_study("coded").consents
+
+
+def test_a_member_that_holds_slots_without_a_result_loses_standing_consent():
+    """STUDY-9."""
+    sites = Sites(STANDING, slots=1)
+    turn_s = MAX_IDLE_S // 2
+    for turn in range(3):
+        study = propose_as(sites, "north", build_proposal(f"idle-{turn}"), turn * turn_s)
+        assert len(study.consents) == 4
+        sites.publish(sign("north", Stop(study.proposed.id, "Later")))
+    assert not propose_as(sites, "north", build_proposal("again"), 3 * turn_s).consents
+    assert len(propose_as(sites, "west", build_proposal(), 3 * turn_s).consents) == 4
+
+
+@pytest.mark.parametrize(
+    ("member", "now_s", "named"), [("west", LONG_HOLD_S + 1, ["idle"]), ("west", 1, []), ("north", LONG_HOLD_S + 1, [])]
+)
+def test_a_steward_hears_of_a_study_that_keeps_another_member_waiting(member, now_s, named):
+    sites = Sites(STANDING, slots=1)
+    propose_as(sites, "north", build_proposal("idle"))
+    propose_as(sites, member, build_proposal())
+    blocking = list_blocking(sites.sites["south"], sites.states["south"], sites.board, now_s)
+    assert [item.name for item in blocking] == named
+
+
+def test_standing_consent_measures_few_models():
+    """STUDY-9."""
+    sites = Sites(STANDING)
+    sites.sites["west"] = build_site("west", "approve: [{max_rounds: 0}]")
+    for number in range(MAX_MEASURED_MODELS):
+        train(sites, build_proposal(f"model-{number}", held_out=("west",)))
+        assert "west" in sites.board.find_study(f"model-{number}").reports
+    assert "west" not in propose_as(sites, "east", start_from(build_description("more"), "model-0")).consents
+    assert "west" in sites.propose(build_description()).consents
+    train(sites, build_proposal(held_out=("west",)), ["west"])
+    assert "west" in sites.board.find_study("more").consents

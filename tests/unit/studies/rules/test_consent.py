@@ -76,7 +76,10 @@ def get_spent(state):
     ],
 )
 def test_standing_consent(rule, changes, consents):
-    assert bool(Sites(f"approve: [{{{rule}}}]").propose(build_proposal(**changes)).consents) == consents
+    assert (
+        bool(Sites(f"validation: /public, approve: [{{{rule}}}]").propose(build_proposal(**changes)).consents)
+        == consents
+    )
 
 
 def test_code_is_approved_until_it_changes_or_the_steward_withdraws():

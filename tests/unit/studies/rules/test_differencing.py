@@ -141,3 +141,12 @@ def test_the_search_finds_what_trying_all_small_sets_finds():
             assert discloses_few(sketches[:3], sketches[3:], 5) == after
             answers.append(after)
     assert 10 < sum(answers) < 140
+
+
+def test_an_approved_difference_does_not_describe_its_patient_even_if_it_is_repeated(site):
+    rows = [ROWS[0] | {"stage": "a"}, *ROWS[3:]]
+    site.answer(rows=rows)
+    first, again = (site.answer("age!=60", rows=rows) for _ in range(2))
+    assert first.doubts
+    for check in (first, again):
+        assert {"sex", "ward", "stage", "dialysis"} <= {*check.figures.withheld_parts}

@@ -8,9 +8,10 @@ import pytest
 
 from flobc import DataSource, get_task
 from flobc.errors import DataError
+from flobc.learning.data.column_encoding import GROUPED
 from flobc.learning.data.task_uri import TaskUri
 from flobc.studies.results.disclosure import release
-from flobc.studies.results.measuring import SiteData, describe_site, measure_site, read_origin
+from flobc.studies.results.measuring import describe_site, measure_site
 from flobc.studies.rules.checks import Check
 from flobc.studies.rules.differencing import describe_cohort
 from flobc.studies.rules.disclosure import judge_check
@@ -158,30 +159,6 @@ def load(site, model, *schema):
     return task, task.load(DataSource(site.folder))
 
 
-def warns_of_losses(task, splits, rows):
-    found = SiteData(splits, *read_origin(task)).has_solvable_losses(rows, 5)
-    check = Check(patients=120, trained=72, validated=24, has_solvable_losses=found)
-    assert not judge_check(check, DatasetPolicy(path="a.csv"), {}, trains=False).doubts
-    doubts = judge_check(check, DatasetPolicy(path="a.csv"), {}, trains=True).doubts
-    return any("from the losses" in each.sentence for each in doubts)
-
-
-@pytest.mark.parametrize("label", [STAGE_AS_LABEL, {"name": "ward", "classes": WARD["values"]}])
-@pytest.mark.parametrize(
-    ("model", "patients", "is_solvable"), [("linear", 1, True), ("linear", 5, False), ("mlp", 1, False)]
-)
-def test_losses_of_a_linear_model_reveal_the_outcome_behind_a_rare_value(site, label, model, patients, is_solvable):
-    task, splits = load(site, model, label, {"name": "died", "kind": "category", "values": [0, 1]}, RECORD, AGE)
-    alive, dead = (np.flatnonzero(np.asarray(splits.validation.features)[:, place]) for place in (0, 1))
-    assert warns_of_losses(task, splits, np.append(alive, dead[:patients])) == is_solvable
-
-
-@pytest.mark.parametrize("columns", [[STAGE], [STAGE_AS_NUMBER], [STAGE_AS_NUMBER, AGE]])
-def test_losses_need_a_steward_if_a_reader_can_list_all_possible_rows(site, columns):
-    task, splits = load(site, "mlp", DIED, WARD, *columns)
-    assert warns_of_losses(task, splits, np.arange(len(splits.validation)))
-
-
 @pytest.mark.parametrize(
     "schema",
     [
@@ -202,3 +179,45 @@ def test_weak_quantities_do_not_hide_how_many_have_a_strong_risk_factor(tmp_path
     weights = [[0] * 7, [0, 0, 0, 0, effect, 0.3, 0.1]]
     vector = np.append(weights, [0, -2]).astype(np.float32)
     assert measure_site(task, splits, vector, rows="all", min_patients=5).withheld == withheld
+
+
+def find_withheld(site, *schema):
+    task, splits = load(site, "linear", *schema)
+    vector = np.sin(np.arange(task.model_info().size, dtype=np.float32) ** 2)
+    return measure_site(task, splits, vector, rows="all", min_patients=5).withheld
+
+
+@pytest.mark.parametrize(("last", "withheld"), [(2, "few_alike"), (16, "")])
+def test_a_model_of_merged_values_does_not_count_a_hidden_cell(tmp_path, last, withheld):
+    site = Hospital(tmp_path, (40, 40, 40, 80, last))
+    assert find_withheld(site, DIED, STAGE | {"values": [4]}, {"name": "ward", "kind": "number"}) == withheld
+
+
+@pytest.mark.parametrize(("last", "withheld"), [(7, "few_alike"), (24, "")])
+def test_no_model_is_measured_on_the_numeric_outcome_of_a_rare_combination(tmp_path, last, withheld):
+    site = Hospital(tmp_path, (24, 24, 24, 24, last))
+    assert find_withheld(site, {"name": "record", "mean": 1400, "scale": 240}, STAGE, WARD) == withheld
+
+
+@pytest.mark.parametrize(("mean", "topics"), [(5200, []), (52_000, ["units"])])
+def test_a_narrow_subgroup_has_the_units_of_its_cohort(tmp_path, mean, topics):
+    """STUDY-18."""
+    options = Hospital(tmp_path, [240] * 5).receive(DIED, RECORD | {"mean": mean, "scale": 2400})
+    check = TableCheck(tmp_path / "a.csv", tmp_path / "s.json", replace(options, where=("record<1250",)))
+    assert [each.topic for each in check.list_findings(5)] == topics
+
+
+@pytest.mark.parametrize(
+    ("schema", "patients"),
+    [
+        ((DIED, {"name": "name", "kind": "unused", "why": GROUPED}), 100),
+        ((DIED, {"name": "sample", "kind": "unused", "why": GROUPED}), 600),
+        (({"name": "name", "mean": 50, "scale": 30},), 600),
+    ],
+)
+def test_counting_each_visit_as_a_patient_needs_a_steward(site, schema, patients):
+    rows = (f"{row // 6},{row},{row // 6 % 4},{row // 24 % 2}" for row in range(600))
+    (site.folder / "a.csv").write_text("\n".join(["name,sample,ward,died", *rows]))
+    check = site.answer(*schema, WARD)
+    assert check.patients == patients
+    assert ["as different patients" in each.sentence for each in check.doubts] == [True] * (patients > 100)
