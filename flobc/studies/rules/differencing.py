@@ -125,17 +125,17 @@ def list_disclosing_parts(
     shown = {_INCLUDED, outcome}
     shared = _list_shared(new, earlier)
     changed = [old for old in earlier if not _has_same_population(new, old) and old.criteria == new.criteria]
-    # A repetition has no new set of patients, but would describe the few by which the first report differed.
-    repeated = [old for old in earlier if old.sketches.get(_INCLUDED) == new.sketches.get(_INCLUDED)]
     withheld = []
     compared = new.sketches.keys() - shown if earlier else new.sketches.keys() & {new.split_by}
     for part in sorted(compared, key=lambda name: (name not in shared, name)):
         is_close = any(_has_close_count(new, old, part, min_patients) for old in changed)
         is_bounded = _combines_hidden_cells(new, earlier, part, min_patients)
-        was_withheld = any(part in old.withheld for old in repeated) and not any(
-            part in old.sketches for old in repeated
+        # Once a steward has accepted a difference of few patients, it is not new, but this part would describe them.
+        showing = [old for old in earlier if part in old.sketches]
+        describes_few = 0 < len(showing) < len(earlier) and discloses_few(
+            _gather(showing, {_INCLUDED}), _gather([new], {_INCLUDED}), min_patients
         )
-        if was_withheld or is_close or is_bounded or _discloses(new, shown & shared | {part}, earlier, min_patients):
+        if describes_few or is_close or is_bounded or _discloses(new, shown & shared | {part}, earlier, min_patients):
             withheld.append(part)
         else:
             shown.add(part)

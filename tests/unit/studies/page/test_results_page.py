@@ -89,7 +89,7 @@ def test_only_sites_that_count_are_pooled():
 
 def test_only_an_end_of_zero_reads_as_zero():
     assert show_interval(Interval(0.005, (0.0002, 0.01))) == "0.005 (0.0002 to 0.010)"
-    assert show_interval(Interval(-0.005, (-0.01, -0.0002))) == "-0.005 (-0.010 to -0.00020)"
+    assert show_interval(Interval(-0.005, (-0.01, -0.0002))) == "-0.005 (-0.010 to -0.0002)"
     assert show_interval(Interval(0.005, (0, 0.01))) == "0.005 (0.000 to 0.010)"
 
 

@@ -43,10 +43,10 @@ class Hospital:
         self.path = folder / "a.csv"
         self.earlier = {}
 
-    def answer(self, *where, rows=ROWS):
+    def answer(self, *where, rows=ROWS, drop=()):
         with self.path.open("w", newline="") as file:
             csv.writer(file).writerows([rows[0], *(row.values() for row in rows)])
-        figures = describe_site(TaskUri("a.csv", "died", where=where), self.path.parent, 5)
+        figures = describe_site(TaskUri("a.csv", "died", where=where, drop=drop), self.path.parent, 5)
         data, chosen = (sha256(each).hexdigest() for each in (self.path.read_bytes(), repr(where).encode()))
         found = Check(data=data, rows=chosen, patients=figures.flow.patients, trained=99, validated=99, figures=figures)
         found = Check.model_validate_json(found.model_dump_json())
@@ -150,3 +150,11 @@ def test_an_approved_difference_does_not_describe_its_patient_even_if_it_is_repe
     assert first.doubts
     for check in (first, again):
         assert {"sex", "ward", "stage", "dialysis"} <= {*check.figures.withheld_parts}
+
+
+def test_an_approved_difference_does_not_describe_its_patient_by_a_later_column(site):
+    rows = [ROWS[0] | {"stage": "a"}, *ROWS[3:]]
+    site.answer(rows=rows, drop=("sex",))
+    site.answer("age!=60", rows=rows, drop=("sex",))
+    assert "sex" not in site.answer("age!=60", rows=rows).figures.withheld_parts
+    assert "sex" in site.answer(rows=rows).figures.withheld_parts
