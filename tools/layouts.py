@@ -6,9 +6,11 @@ from typing import get_args
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.log_recovery import LockedRound
+from flobc.protocol.consensus.state_proofs import StateLeaf, StateProof
 from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Record
+from flobc.protocol.releases import LAYOUTS
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.study_proof.proof import StudyProof
@@ -34,11 +36,18 @@ enumeration a member's name and its code. Types are in prefix notation:
 
 
 def build_page() -> str:
-    """Return the page. It has two sections, because chains and studies each have a ``Status``."""
-    chains = describe_layouts(Genesis, Block, *get_args(Record), Checkpoint, BestModel, LockedRound)
+    """Return the page. Chains and studies have their own sections, because both have a ``Status``."""
+    chains = describe_layouts(
+        Genesis, Block, *get_args(Record), Checkpoint, BestModel, LockedRound, StateProof, StateLeaf
+    )
     studies = describe_layouts(StudyProof, *get_args(RecordBody))
     own = {name: fields for name, fields in studies.items() if chains.get(name) != fields}
-    return "\n".join((_HEAD, *_list_lines("Chains", chains), *_list_lines("Studies", own)))
+    lines = [_HEAD, *_list_lines("Chains", chains), *_list_lines("Studies", own)]
+    for version, layouts in LAYOUTS.items():
+        other = {name: fields for name, fields in layouts.items() if fields not in (chains.get(name), own.get(name))}
+        if other:
+            lines += _list_lines(f"What differs in version {version}", other)
+    return "\n".join(lines)
 
 
 def _list_lines(title: str, layouts: Mapping[str, tuple[str, ...]]) -> Iterator[str]:

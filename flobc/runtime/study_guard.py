@@ -78,6 +78,8 @@ class ServiceChain:
 
 def _validate_state(study: StartedStudy, state: ChainState) -> None:
     validate_configuration(study, state.configuration)
+    if state.unseen_trainers:
+        raise DataError("it cannot see who else trains")
     validate_trainers(study, state.core.trainers)
     # Trainers encrypt their updates for a plan's new validators before the plan is in force.
     if (scheduled := state.core.scheduled) is not None:

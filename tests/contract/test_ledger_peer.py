@@ -16,6 +16,7 @@ from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.ledger_client import LedgerPeer
 from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state_proofs import read_state_proof
 from flobc.protocol.roles.light_client import LightClient
 from tests.support.dialogue import digest
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -123,6 +124,19 @@ def test_returns_states_by_digest(ledger: Ledger) -> None:
     assert state == ledger.stores.states.get(block.header.state)
     assert ledger.peer.get_state(digest("state")) is None
     assert ledger.peer.get_state(b"short") is None
+
+
+def test_proves_a_part_of_a_state(ledger: Ledger) -> None:
+    """CHAIN-47."""
+    (block,) = ledger.stores.grow()
+    own = ledger.stores.genesis.trainers[1]
+    proof = ledger.peer.get_state_proof(block.header.state, [own])
+    assert proof is not None
+    assert list(read_state_proof(proof, block.header, [own]).trainers) == [own]
+    many = [digest(number) for number in range(3000)]
+    read_state_proof(ledger.peer.get_state_proof(block.header.state, many), block.header, many)
+    assert ledger.peer.list_notices(many) == []
+    assert ledger.peer.get_state_proof(digest("state"), [own]) is None
 
 
 def test_returns_models_by_digest(ledger: Ledger) -> None:

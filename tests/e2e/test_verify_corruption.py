@@ -416,7 +416,7 @@ def test_a_signature_does_not_count_for_a_changed_record(small_chain: Path, tmp_
     root = chain.copy_chain(small_chain, tmp_path / "run")
     records = chain.read_records(root)
     index, batch = next(each for each in enumerate(map(decode_record, records)) if isinstance(each[1], VoteBatch))
-    forged = dataclasses.replace(batch, votes=batch.votes[:1])
+    forged = dataclasses.replace(batch, ballots=())
     chain.write_records(root, [*records[:index], encode_record(forged), *records[index:]])
     report = verify(root, full=False)
     assert (report.head, report.rejected_records) == (sound.head, sound.rejected_records + 1)

@@ -18,13 +18,12 @@ from flobc.protocol.messages import (
     Timeout,
     UpdateHeader,
     Vote,
-    VoteBatch,
     compute_update_id,
     encode_record,
     sign,
 )
 from flobc.protocol.roles.light_client import LightClient
-from tests.support.dialogue import Chain, build_header, build_params, build_result
+from tests.support.dialogue import Chain, build_batch, build_header, build_params, build_result
 from tests.support.replica import Replica, compute_model, run
 
 LIAR = 3
@@ -101,7 +100,7 @@ class LyingBroker(RuleBasedStateMachine):
         update = self.chain.update(trainer, base=view.state.height)
         vote = Vote(compute_update_id(update), 0, Fault.NONE, 0)
         key = self.chain.validators[LIAR].public_key
-        self.liar_says(view, VoteBatch(view.state.chain, key, None, (update,), (vote,)))
+        self.liar_says(view, build_batch(view.state, key, (update,), (vote,)))
 
     @rule(number=st.integers(0, 3))
     def liar_times_out(self, number):

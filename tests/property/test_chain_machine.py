@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Reason, compute_header_digest, find_body_defect
+from flobc.protocol.consensus.ballots import pack_votes
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import decode, encode
@@ -163,7 +164,7 @@ class AttackedChain(RuleBasedStateMachine):
     def liar_votes(self, trainer, back, k, score, fault):
         update = self.chain.update(trainer, base=max(0, self.chain.state.height - back), k=k)
         vote = Vote(compute_update_id(update), score, fault, 2**32 - 1)
-        batch = replace(self.chain.build_vote(LIAR, update), votes=(vote,))
+        batch = replace(self.chain.build_vote(LIAR, update), ballots=pack_votes({}, [update], [vote]))
         self.attempt_say(batch, self.chain.validators[LIAR])
 
     @rule(loss=st.sampled_from([-(2**63), 0, 2**63 - 1]))

@@ -30,8 +30,8 @@ _CHANGES = (
     ("protocol/versions.py", r"PROTOCOL_VERSION = \d+", f"PROTOCOL_VERSION = {PROTOCOL_VERSION + 1}"),
     # A param among the others, a wider one, and a range without the old default.
     ("protocol/params.py", r"(?=    codec: CodecName)", '    spare: U32 = declare(7, "nothing", is_option=False)\n'),
-    ("protocol/params.py", r"max_votes_per_batch: U16 = declare\(\s*64", "max_votes_per_batch: U32 = declare(32"),
-    ("protocol/params.py", r"maximum=MAX_VOTES_PER_BATCH", "maximum=32"),
+    ("protocol/params.py", r"max_joins_per_block: U32 = declare\(\s*100", "max_joins_per_block: U64 = declare(32"),
+    ("protocol/params.py", r'(?<=name="max_joins",)\s*maximum=_MAX_U32', "maximum=32"),
     ("protocol/genesis.py", r"(?=    metric: ChainMetric \| None)", '    note: str = "later"\n'),
     ("protocol/blocks.py", r"(?<=    next_configuration: Configuration \| None = None\n)", "    spare: U8 = 1\n"),
     ("protocol/blocks.py", r"(?<=    clip: U32 = FACTOR_ONE\n)", "    spare: U16 = 2\n"),

@@ -95,11 +95,15 @@ def get_width(kind):
     return (int(kind[1:]) // 8, kind[0] == "I") if re.fullmatch(r"[UI]\d+", kind) else (1, False)
 
 
-LAYOUTS = (SPEC / "LAYOUTS.md").read_text()
+LAYOUTS, *EARLIER = (SPEC / "LAYOUTS.md").read_text().split("## What differs in version ")
 CHAINS = Wire(LAYOUTS.partition("## Studies")[0])
 STUDIES = Wire(LAYOUTS)
 RECORD_RULE = (SPEC / "WIRE.md").read_text().partition("**WIRE-10**")[2].partition("Other types")[0]
 RECORDS = {int(code): name for code, name in re.findall(r"(\d+) ([A-Z]\w+)", RECORD_RULE)}
+
+
+def get_wire(version, sections=LAYOUTS.partition("## Studies")[0]):  # noqa: B008 - a constant
+    return Wire(sections + "".join(text for text in EARLIER if text.startswith(f"{version}\n")))
 
 
 def tag(name):
@@ -144,20 +148,21 @@ def check_body(header, body):
 
 def check_blocks(genesis, encoded, chain):
     """Return the blocks from height 1 on."""
-    require(CHAINS.digest(genesis, "Genesis") == chain, "CHAIN-1")
-    blocks = [CHAINS.decode(data, "Block") for data in encoded]
+    wire = get_wire(genesis["version"])
+    require(wire.digest(genesis, "Genesis") == chain, "CHAIN-1")
+    blocks = [wire.decode(data, "Block") for data in encoded]
     validators = genesis["validators"]
     digest = None
     for height, block in enumerate(blocks, 1):
         header = block["header"]
         require((header["chain"], header["height"], block["version"]) == (chain, height, 1), "CHAIN-8")
         require(digest in (None, header["parent"]) and header["validators"] == validators, "CHAIN-8")
-        digest = CHAINS.digest(header, "Header")
+        digest = wire.digest(header, "Header")
         signers = [seal["validator"] for seal in block["certificate"]]
         require(signers == sorted({*signers} & {*validators}) and 3 * len(signers) > 2 * len(validators), "CHAIN-6")
         for seal in block["certificate"]:
             require((seal["chain"], seal["height"], seal["header"]) == (chain, height, digest), "CHAIN-6")
-            require_signature(seal["validator"], seal["signature"], CHAINS.cover(seal, "Seal"))
+            require_signature(seal["validator"], seal["signature"], wire.cover(seal, "Seal"))
         check_body(header, block["body"])
         validators = (header["next_configuration"] or header)["validators"]
     return blocks
@@ -185,7 +190,8 @@ def verify_export(path, chain):
 
 def verify_model(folder, chain):
     """Return the digest of a model whose tensors are all trained, and in float32."""
-    genesis = CHAINS.decode((folder / "genesis").read_bytes(), "Genesis")
+    encoded = (folder / "genesis").read_bytes()
+    genesis = get_wire(int.from_bytes(encoded[:2])).decode(encoded, "Genesis")
     blocks = check_blocks(genesis, split_frames((folder / "flobc.blocks").read_bytes()), chain)
     vector = io.BytesIO((folder / "flobc.vector").read_bytes())
     digest = compute_model_digest(genesis, vector.getvalue())
@@ -225,7 +231,18 @@ def check_record(record, kind, federation):
     require((record["federation"], record["kind"]) == (federation, kind), "STUDY-3")
     digest = hashlib.sha256(STUDIES.cover(record, "BoardRecord")).digest()
     require_signature(record["site"], record["signature"], tag("BoardRecord") + digest)
-    return digest.hex(), STUDIES.decode(bytes.fromhex(record["body"]), kind)
+    body = bytes.fromhex(record["body"])
+    return digest.hex(), (read_proposal(body) if kind == "Proposal" else STUDIES.decode(body, kind))
+
+
+def read_proposal(body):
+    """The fields before its genesis are the same in all versions, and the genesis begins with its version."""
+    stream = io.BytesIO(body)
+    for name, kind in STUDIES.messages["Proposal"].items():
+        if name == "genesis":
+            break
+        STUDIES.read(stream, *kind)
+    return get_wire(STUDIES.read(stream, "U16"), LAYOUTS).decode(body, "Proposal")
 
 
 def check_shown(shown, kind, key, federation):
@@ -248,7 +265,7 @@ def verify_study(folder, federation):
     start = {"study": study, "consents": proof["consents"], "signature": proof["start_signature"]}
     salt, _ = check_shown(start, "Start", proof["proposal"]["site"], federation)
     nodes = {f"{role}s": sorted(filter(None, (each[role] for each in consents))) for role in ("trainer", "validator")}
-    chain = CHAINS.digest(proposal["genesis"] | nodes | {"salt": salt}, "Genesis")
+    chain = get_wire(proposal["genesis"]["version"]).digest(proposal["genesis"] | nodes | {"salt": salt}, "Genesis")
     verify_export(folder / "chain.flobc.zip", chain)
     model = verify_model(folder / "model", chain)
     bodies = {

@@ -47,7 +47,7 @@ from flobc.runtime.study_guard import ServiceChain
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder
 from flobc_ledger.service import LedgerService
-from flobc_trainer.service import TrainerHost, TrainerService, follow_models
+from flobc_trainer.service import TrainerHost, TrainerService, follow_models, list_followed
 from flobc_trainer.update_spool import TrainerStorage, recall_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -289,7 +289,9 @@ class ServiceSimulation:
         ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.open_models(), self.steps)
 
         def build(loop: EventLoop) -> Callable[[], None]:
-            keys = [self.identities[index].public_key for index in indices]
+            keys = list_followed(
+                self.chain, [self.identities[index] for index in indices], [self.joins.get(index) for index in indices]
+            )
             follower = LightFollower(self.genesis, ledger, loop.scheduler, keys)
             updates, keeps = self.open_topics().updates, [self.open_storage(index) for index in indices]
             if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):

@@ -22,6 +22,7 @@ from itertools import islice, zip_longest
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_VOTES, pack_votes
+from flobc.protocol.consensus.cohorts import list_rekeyed
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_current
@@ -331,10 +332,11 @@ def has_timer_expired(role: ValidatorRole, state: ChainState) -> bool:
 def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True) -> bool:
     """Return whether the open round can depend on votes that the log lacks (ROUND-21).
 
-    Until then, votes can wait, so that a validator signs one batch for many. They are due after a deadline, and if the
-    round would close with the updates in the log. A validator that ``lists`` updates also counts its own.
+    Until then, votes can wait, so that a validator signs one batch for many. They are due after a deadline or a new
+    masking key, and if the round would close with the updates in the log. A validator that ``lists`` updates also
+    counts its own.
     """
-    if state.core.step > 0 or has_timer_expired(role, state) or state.lacks_only_votes:
+    if state.core.step > 0 or has_timer_expired(role, state) or state.lacks_only_votes or list_rekeyed(state):
         return True
     role.updates.compare(state, role.key)
     return lists and role.updates.completes_round(state)
@@ -407,7 +409,7 @@ def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = Tr
     """Return an unsigned batch with the votes and the report that the log lacks, or None without votes (ROUND-5).
 
     If the validator ``lists`` updates, the batch has the headers that the log lacks. Otherwise it ends before the first
-    such update. So whoever lists the updates can delay one, but gets no vote on a later one meanwhile (ROUND-21).
+    such update. So whoever lists the updates and leaves one out gets no vote on later ones either (ROUND-21).
     """
     if role.key in state.core.muted:
         return None

@@ -6,7 +6,7 @@ import dataclasses
 import json
 import logging
 import queue
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
@@ -31,6 +31,7 @@ from flobc.analysis.site_table import WINDOW
 from flobc.chain.annotations import Annotations
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
+from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
@@ -231,17 +232,33 @@ class WaitingLoop:
         self.timers.append(action)
 
 
+def ask_ledger(result: RunResult, names: dict[bytes, str]) -> Callable[[Sequence[bytes]], list[TrainerNotice]]:
+    """Return how a ledger that has read this run's log lists notices."""
+    reader = result.open_chain()
+    progress = ChainMetrics(NotingMeter(), reader.begin(), Annotations(names))
+    for step in fold_log(reader.begin(), reader.records()):
+        (progress.on_record if step.broken is None else progress.on_refused)(step)
+    return lambda keys: [notice for key in keys for notice in progress.get_notices(key)]
+
+
+def test_a_ledger_cannot_write_other_lines_into_a_trainers_log(caplog: pytest.LogCaptureFixture) -> None:
+    loop: Any = WaitingLoop()
+    notices = [TrainerNotice(key, "left_out", "harm", "one\ntwo") for key in (b"own", b"other")]
+    ShareReview({b"own": "trainer 0"}, lambda _: notices, loop, NotingMeter()).on_block(5)
+    loop.posted.get(timeout=PATIENCE_S)()
+    assert caplog.messages == ["A ledger reports about trainer 0: onetwo"]
+
+
 @pytest.mark.parametrize(("trainer", "told"), [(5, 1), (0, 0)])
 def test_a_trainer_is_told_once_and_only_about_itself(
     attacked: RunResult, trainer: int, told: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     loop: Any = WaitingLoop()
     names, meter = {attacked.prepared.trainers[trainer].public_key: "this trainer"}, NotingMeter()
-    review = ShareReview(
-        LightClient(attacked.state.genesis), Annotations(names), attacked.open_chain().block, loop, meter
-    )
+    review = ShareReview(names, ask_ledger(attacked, names), loop, meter)
     with caplog.at_level(logging.WARNING):
         review.on_block(5)
+        loop.posted.get(timeout=PATIENCE_S)()
         loop.posted.get(timeout=PATIENCE_S)()
         review.on_block(10)
         assert loop.posted.empty()
@@ -301,9 +318,8 @@ def test_a_large_claim_is_told_beside_another_notice_of_its_trainer(tmp_path, ca
     assert decode_symptoms(encode_symptoms(signs)) == signs
     loop: Any = WaitingLoop()
     meter = NotingMeter()
-    client = LightClient(result.state.genesis)
     caplog.clear()
-    ShareReview(client, Annotations(result.names), lambda at: result.blocks[at - 1], loop, meter).on_block(ROUNDS)
+    ShareReview(result.names, ask_ledger(result, result.names), loop, meter).on_block(ROUNDS)
     loop.posted.get(timeout=PATIENCE_S)()
-    assert caplog.messages == messages
+    assert sorted(line.partition(": ")[2] for line in caplog.messages) == sorted(messages)
     assert meter.values["flobc_notices", "large_claim"] == meter.values["flobc_notices", "left_out"] == 1

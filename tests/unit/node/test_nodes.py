@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from flobc.adapters.memory_stores import MemorySeals
 from flobc.learning.task_api.task import Evaluation
 from flobc.node.learning_engine import to_micros
-from flobc.protocol.messages import Ready, Seal, VoteBatch, decode_record
+from flobc.protocol.messages import Ready, Seal, decode_record
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from tests.support.crashes import Killed
 from tests.support.embedded import Simulation, build_settings
@@ -65,17 +65,6 @@ def test_each_seal_is_saved_once_and_before_it_is_in_the_log() -> None:
     assert positions
     for seal, length in watched.saved:
         assert positions.get(seal, length) >= length
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("limit", "maximum"), [(64, 64), (2, 2), (1, 1)])
-def test_votes_travel_together_up_to_the_batch_limit(limit: int, maximum: int) -> None:
-    """ROUND-5: one signature for many votes."""
-    simulation = Simulation(build_settings("bsp", params={"max_votes_per_batch": limit}, trainers=8))
-    simulation.run()
-    sizes = [len(record.votes) for record in read_log(simulation) if isinstance(record, VoteBatch)]
-    assert max(sizes) <= maximum
-    assert simulation.verify().height == 3
 
 
 LOSSES = st.floats(allow_nan=True, allow_infinity=True)

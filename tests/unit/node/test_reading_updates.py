@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import stat
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.errors import DataError, NotFoundError, PayloadFault
 from flobc.node.payload_encryption import PayloadReader, build_context, encrypt_chunks
 from flobc.ports.stores import Payload, ReadingStores
+from flobc.protocol.encryption import split_keys, unwrap_secret
 from flobc.protocol.identity import Identity
 from tests.support.dialogue import build_genesis, build_params, identities, identity
 from tests.support.payloads import build_payload
@@ -137,3 +139,41 @@ def test_reading_keys_on_disk(tmp_path: Path) -> None:
     keys.drop(10)
     assert [key.public_key for key in keys.load()] == [second]
     assert len(list(tmp_path.iterdir())) == 1, "a deleted key leaves no file"
+
+
+def test_a_session_is_opened_once_and_forgotten_with_its_reading_key() -> None:
+    """PRIV-2, PRIV-7."""
+    keys = HeldKeys(READING[0])
+    reader = PayloadReader(GENESIS, stores=ReadingStores(keys))
+    first = reader.find_secret(encrypt(base=3), RECIPIENTS)
+    keys.keys = []
+    assert reader.find_secret(encrypt(base=4), RECIPIENTS) != first
+    reader.drop_old_sessions()
+    with pytest.raises(NotFoundError):
+        reader.find_secret(encrypt(base=4), RECIPIENTS)
+
+
+def test_a_validator_that_has_left_knows_nothing_of_the_next_session() -> None:
+    """PRIV-5."""
+    owner = CHAIN + identity("trainer", 0).public_key
+    before, after = (
+        unwrap_secret(split_keys(encrypt(recipients).chunks[0]).boxes, owner, recipients, READING[0])
+        for recipients in (RECIPIENTS, RECIPIENTS[:3])
+    )
+    assert None is not before != after is not None
+
+
+@pytest.mark.parametrize("knows_session", [False, True])
+def test_invalid_keys_are_found_with_and_without_a_known_session(knows_session: bool) -> None:
+    """PRIV-3: a restarted validator must find the same fault as the others."""
+    reader = build_reader(0, READING[0])
+    good = encrypt(RECIPIENTS[:3])
+    if knows_session:
+        reader.read(good, RECIPIENTS[:3])
+    keys, *chunks = good.chunks
+    changed = [keys[:at] + bytes([keys[at] ^ 1]) + keys[at + 1 :] for at in range(0, len(keys), 16)]
+    for forged in (*changed, keys[:40], b"", encrypt(RECIPIENTS[:3], base=4).chunks[0]):
+        with pytest.raises(PayloadFault):
+            reader.read(replace(good, chunks=(forged, *chunks)), RECIPIENTS[:3])
+    with pytest.raises(PayloadFault):
+        reader.read(good, RECIPIENTS)

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from flobc.protocol.blocks import EMPTY_BODY, Closing
+from flobc.protocol.messages import Fault, Vote
 from flobc.protocol.sync_schemes import (
     RoundView,
     SyncParams,
@@ -14,7 +15,7 @@ from flobc.protocol.sync_schemes import (
     choose_target,
     compute_worth,
 )
-from tests.support.dialogue import Chain, build_params
+from tests.support.dialogue import Chain, build_batch, build_params
 from tests.support.sync_stories import Close, Open, Timer, decide
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(10))
@@ -100,8 +101,8 @@ def test_arrivals_are_the_lower_medians_of_the_votes_in_the_last_block():
     for trainer, times_ms in ((0, (300, 310, 9_000_000)), (1, (700, 710, 1))):
         update = chain.update(trainer)
         for validator, elapsed_ms in enumerate(times_ms):
-            batch = chain.build_vote(validator, update)
-            timed = replace(batch, votes=(replace(batch.votes[0], elapsed_ms=elapsed_ms),))
+            vote = Vote(update.update_id, 0, Fault.NONE, elapsed_ms)
+            timed = build_batch(chain.state, chain.validators[validator].public_key, (update,), [vote])
             chain.say(timed, chain.validators[validator])
     chain.commit()
     assert sorted(chain.state.round_view.arrivals_ms) == [310, 700]

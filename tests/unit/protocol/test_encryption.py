@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import (
-    UpdateKeys,
+    Boxes,
     encode_keys,
     encrypt_chunk,
     is_secret_of,
@@ -33,11 +33,11 @@ def test_every_validator_finds_the_secret() -> None:
     """PRIV-2"""
     keys = encode_keys(SECRET, CONTEXT, KEYS)
     assert open_all(keys) == [SECRET] * 4
-    assert len(keys) == count_keys_bytes(4)
+    assert 2 * 32 + len(keys) == count_keys_bytes(4)
     assert SECRET not in keys
 
 
-@given(st.integers(0, count_keys_bytes(4) - 1), st.integers(1, 255))
+@given(st.integers(0, len(encode_keys(SECRET, CONTEXT, KEYS)) - 1), st.integers(1, 255))
 def test_invalid_keys_are_found_by_every_validator(place: int, change: int) -> None:
     """PRIV-3: also by those whose own box was left alone."""
     keys = bytearray(encode_keys(SECRET, CONTEXT, KEYS))
@@ -47,18 +47,18 @@ def test_invalid_keys_are_found_by_every_validator(place: int, change: int) -> N
 
 def test_invalid_boxes_for_some_validators() -> None:
     """PRIV-3: a trainer that gives two validators another secret fools neither side."""
-    ours, theirs = (decode(UpdateKeys, encode_keys(secret, CONTEXT, KEYS)) for secret in (SECRET, bytes(32)))
+    ours, theirs = (decode(Boxes, encode_keys(secret, CONTEXT, KEYS)) for secret in (SECRET, bytes(32)))
     for point in (ours.point, theirs.point):
-        mixed = encode(UpdateKeys(point, ours.boxes[:2] + theirs.boxes[2:]))
+        mixed = encode(Boxes(point, ours.boxes[:2] + theirs.boxes[2:]))
         assert open_all(mixed) == [None] * 4
 
 
 def test_invalid_single_box() -> None:
     """PRIV-3: every validator finds it, also the one whose box it is."""
-    good = decode(UpdateKeys, encode_keys(SECRET, CONTEXT, KEYS))
+    good = decode(Boxes, encode_keys(SECRET, CONTEXT, KEYS))
     for place in range(len(KEYS)):
         boxes = (*good.boxes[:place], bytes(32), *good.boxes[place + 1 :])
-        assert open_all(encode(UpdateKeys(good.point, boxes))) == [None] * 4
+        assert open_all(encode(Boxes(good.point, boxes))) == [None] * 4
 
 
 def test_invalid_keys_of_another_update() -> None:
@@ -69,8 +69,8 @@ def test_invalid_keys_of_another_update() -> None:
 @pytest.mark.parametrize("point", [bytes(32), b"\x01" + bytes(31)], ids=["zero", "one"])
 def test_invalid_points_of_small_order(point: bytes) -> None:
     """PRIV-3: everybody would know the shared value."""
-    boxes = decode(UpdateKeys, encode_keys(SECRET, CONTEXT, KEYS)).boxes
-    assert open_all(encode(UpdateKeys(point, boxes))) == [None] * 4
+    boxes = decode(Boxes, encode_keys(SECRET, CONTEXT, KEYS)).boxes
+    assert open_all(encode(Boxes(point, boxes))) == [None] * 4
 
 
 def test_whoever_is_told_the_secret_can_check_it() -> None:

@@ -74,7 +74,7 @@ def test_a_validator_forgets_when_its_keys_are_gone(staleness: int):
     chain.announce(0, 1)
     play(chain, 4)
     chain.forget(0, 3)
-    play(chain, 10)
+    play(chain, 12)
     assert find_due_request(chain.state, validator) == 0, "it still has the key for updates from block 1 on"
     chain.announce(0, 2)
     waited = 0

@@ -9,13 +9,14 @@ from hypothesis import strategies as st
 from flobc.errors import UsageError
 from flobc.numerics.aggregation.rules import RULE_NAMES
 from flobc.numerics.codecs.registry import CODEC_NAMES
+from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_VOTES, pack_votes
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import ModelSpec, get_chain_id, validate_genesis
-from flobc.protocol.messages import BaseReport, VoteBatch, compute_update_id
+from flobc.protocol.messages import Ballot, BaseReport, Fault, Verdict, VoteBatch, compute_update_id
 from flobc.protocol.parameter_fields import CODECS
-from flobc.protocol.params import MAX_VOTES_PER_BATCH, RULES
+from flobc.protocol.params import RULES
 from flobc.protocol.quorum import get_fault_tolerance, get_quorum
 from flobc.protocol.roles.validator import build_score_vote
 from flobc.protocol.sync_schemes import SyncParams
@@ -95,9 +96,7 @@ def test_invalid_admission():
         {"loss_floor": 0},
         {"metric": "f1"},
         {"mode": "closed"},
-        {"max_votes_per_batch": 0},
         {"max_trainers": 0},
-        {"max_votes_per_batch": 513},
         {"max_joins_per_block": -1},
         {"trim_ppm": 500_000},
         {"rule": "mean"},
@@ -167,13 +166,15 @@ def test_every_rule_and_codec_that_a_genesis_may_name_exists():
 
 def test_the_largest_batch_fits_a_record():
     """CHAIN-4, WIRE-11: else no full batch would ever be taken, and the chain would stop."""
-    chain = Chain(trainers=MAX_VOTES_PER_BATCH, params=build_params(max_votes_per_batch=MAX_VOTES_PER_BATCH))
-    headers = tuple(chain.update(trainer) for trainer in range(MAX_VOTES_PER_BATCH))
+    chain = Chain(trainers=MAX_LIST_LENGTH)
+    headers = tuple(chain.update(trainer) for trainer in range(MAX_LIST_LENGTH))
     votes = tuple(build_score_vote(compute_update_id(header), 0, 2**32 - 1) for header in headers)
     report = BaseReport(0, 10**6, 0)
-    batch = VoteBatch(chain.state.chain, chain.validators[0].public_key, report, headers, votes)
+    other = Ballot(bytes(32), (Verdict(0, Fault.NONE, 0),) * (MAX_VOTES // MAX_BALLOTS), bytes(MAX_LIST_LENGTH))
+    ballots = pack_votes({}, headers, votes) + (other,) * MAX_BALLOTS
+    batch = VoteBatch(chain.state.chain, chain.validators[0].public_key, report, headers, ballots)
     assert len(chain.say(batch, chain.validators[0])) < MAX_RECORD_BYTES
-    assert len(chain.state.core.pending) == MAX_VOTES_PER_BATCH
+    assert len(chain.state.core.pending) == MAX_LIST_LENGTH
 
 
 @given(st.integers(1, 10_000))

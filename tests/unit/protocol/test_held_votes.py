@@ -1,4 +1,4 @@
-"""Votes may wait for one another, but no round may wait for them (ROUND-5)."""
+"""Votes may wait for one another, but no round may wait for them (ROUND-21)."""
 
 import pytest
 
@@ -40,13 +40,25 @@ def test_votes_are_due_when_the_timer_has_expired() -> None:
     assert rules.are_votes_due(role, chain.state)
 
 
-def test_a_vote_that_decides_an_update_is_due() -> None:
+@pytest.mark.parametrize("lists", [False, True])
+def test_votes_are_due_when_the_log_lists_updates_that_this_validator_lacks(lists: bool) -> None:
     chain = Chain(params=build_params("bsp"))
     role = judge(chain, 0)
+    chain.vote(0, chain.update(1))
+    assert not rules.are_votes_due(role, chain.state, lists=lists)
+    chain.vote(0, chain.update(2))
+    assert rules.are_votes_due(role, chain.state, lists=lists) is lists
     chain.vote(0, chain.update(0))
-    assert not rules.are_votes_due(role, chain.state)
-    chain.vote(1, chain.update(0))
-    assert rules.are_votes_due(role, chain.state)
+    assert rules.are_votes_due(role, chain.state, lists=lists)
+
+
+def test_the_sealers_of_the_last_block_list_in_turn() -> None:
+    chain = Chain()
+    turns = []
+    for _ in range(3):
+        chain.play_round()
+        turns.append([rules.find_turn(chain.state, key) for key in chain.state.validators])
+    assert turns == [[2, 0, 1, 3], [1, 2, 0, 3], [0, 1, 2, 3]]
 
 
 def test_votes_for_the_next_round_are_due_while_the_last_block_is_sealed() -> None:
@@ -63,9 +75,9 @@ def test_a_vote_that_comes_after_its_round_is_not_due() -> None:
     chain = Chain(trainers=2, params=build_params("bsp"))
     late = judge(chain, 0, 1)
     chain.play_round(0, 1)
-    role = rules.on_scored(rules.forget_old(late, chain.state), late.votes.values())
-    assert role.votes
-    assert not role.headers
+    votes = list(late.updates.votes.values())
+    role = rules.on_scored(rules.forget_old(late, chain.state), votes)
+    assert rules.build_vote_batch(role, chain.state) is None
     assert not rules.are_votes_due(role, chain.state)
 
 

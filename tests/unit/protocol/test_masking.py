@@ -18,6 +18,7 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.preparation.resolve import resolve
 from flobc.protocol.blocks import Backstop, Closing, find_body_defect
 from flobc.protocol.configuration import Plan
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
@@ -27,13 +28,14 @@ from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.joint_scoring import RECENT_ROUNDS
 from flobc.protocol.masking import SEGMENTS_PER_KIND, Seeds, decode_peak, encode_peak, list_segment_ends
 from flobc.protocol.messages import (
+    Ballot,
     Endorsement,
     Fault,
     MaskedFields,
     MaskingKey,
     SeedShares,
     Status,
-    Vote,
+    Verdict,
     VoteBatch,
     encode_record,
     sign,
@@ -162,7 +164,7 @@ def test_the_largest_records_fit_into_the_log(chain):
     items = ((digest,) * MAX_MASKING_TRAINERS,) * MAX_MASKING_TRAINERS
     fields = MaskedFields((digest,) * MAX_MASKING_VALIDATORS, (0,) * (3 * SEGMENTS_PER_KIND + 1))
     headers = (chain.update(0, masking=fields),) * MAX_MASKING_TRAINERS
-    votes = (Vote(digest, 0, Fault.NONE, 0),) * MAX_MASKING_TRAINERS
+    votes = (Ballot(digest, (Verdict(0, Fault.NONE, 0),), bytes(MAX_LIST_LENGTH)),) * MAX_MASKING_TRAINERS
     for record in (SeedShares(digest, digest, digest, items), VoteBatch(digest, digest, None, headers, votes)):
         assert len(encode_record(record)) <= MAX_RECORD_BYTES
 

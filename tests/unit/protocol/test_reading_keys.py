@@ -124,8 +124,8 @@ def test_when_a_validator_announces_a_key():
     assert chain.due(0, key) is None
     assert chain.due(0, b"") is None  # the chain would refuse it
     due = []
-    for _ in range(KEY_BLOCKS + 1):
+    for _ in range(KEY_BLOCKS):
         chain.play_round()
         due.append(chain.due(0, key))
         assert chain.due(0, b"another key") == 2
-    assert due == [None] * KEY_BLOCKS + [2]
+    assert due == [None] * (KEY_BLOCKS - 1) + [2]

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.protocol.blocks import Closing, compute_header_digest
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.messages import (
@@ -20,7 +21,6 @@ from flobc.protocol.messages import (
     Treatment,
     UpdateChunk,
     Vote,
-    VoteBatch,
     compute_update_id,
     encode_record,
     sign,
@@ -28,7 +28,7 @@ from flobc.protocol.messages import (
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.params import MAX_TRAINERS
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT, compute_score
-from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, identity
+from tests.support.dialogue import Chain, build_batch, build_header, build_params, build_result, digest, identity
 from tests.support.settings import SIMPLE
 
 GOOD = 100_000
@@ -137,7 +137,7 @@ def test_what_does_not_apply_in_a_batch_is_skipped_alone():
     good, bad = chain.update(0), chain.update(1, num_examples=0)
     votes = tuple(Vote(compute_update_id(item), GOOD, Fault.NONE, 1) for item in (bad, good))
     key = chain.validators[0].public_key
-    chain.say(VoteBatch(chain.state.chain, key, None, (bad, good), votes), chain.validators[0])
+    chain.say(build_batch(chain.state, key, (bad, good), votes), chain.validators[0])
     assert list(chain.state.core.pending) == [compute_update_id(good)]
 
 
@@ -151,17 +151,14 @@ def test_a_header_enters_only_with_a_vote_on_it():
 
 
 def test_invalid_oversize_batches():
-    """ROUND-5: more votes than the genesis allows, or more headers than votes."""
-    chain = Chain(params=build_params(max_votes_per_batch=2, max_updates_per_round=3))
-    key = chain.validators[0].public_key
-    updates = tuple(chain.update(0, k=k) for k in range(3))
-    votes = tuple(Vote(compute_update_id(item), GOOD, Fault.NONE, 1) for item in updates)
-    for batch in (
-        VoteBatch(chain.state.chain, key, None, updates, votes),
-        VoteBatch(chain.state.chain, key, None, updates[:2], votes[:1]),
-    ):
-        with chain.refuses("ROUND-5"):
-            chain.say(batch, chain.validators[0])
+    """ROUND-5."""
+    chain = Chain()
+    update = chain.update(0)
+    vote = Vote(update.update_id, GOOD, Fault.NONE, 1)
+    who = chain.validators[0]
+    with chain.refuses("ROUND-5"):
+        chain.say(build_batch(chain.state, who.public_key, (update,) * (MAX_LIST_LENGTH + 1), [vote]), who)
+    chain.say(build_batch(chain.state, who.public_key, (update,) * MAX_LIST_LENGTH, [vote]), who)
 
 
 def test_the_first_vote_counts():
@@ -183,7 +180,7 @@ def test_invalid_votes(score, fault):
     update = chain.update(0)
     chain.vote(1, update)
     vote = Vote(compute_update_id(update), score, fault, 1)
-    batch = VoteBatch(chain.state.chain, chain.validators[0].public_key, None, (), (vote,))
+    batch = build_batch(chain.state, chain.validators[0].public_key, (), (vote,))
     with chain.refuses("ROUND-5"):
         chain.say(batch, chain.validators[0])
 

@@ -7,6 +7,7 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Reason
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.messages import (
     NO_SIGNATURE,
     Evidence,
@@ -19,7 +20,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Publish, ScoreUpdate
-from tests.support.dialogue import Chain, build_params, digest, identity
+from tests.support.dialogue import Chain, build_params, digest, identity, read_votes
 from tests.support.replica import Replica, compute_model, get_duties, run
 
 
@@ -37,13 +38,13 @@ def deliver(replicas: list[Replica], *headers) -> None:
 
 def test_junk_on_the_updates_topic_stalls_nobody():
     """ROUND-4: more unsigned headers in a member's name than fit in a batch; none is scored, all votes come through."""
-    chain = Chain(params=build_params("bsp", max_votes_per_batch=2))
+    chain = Chain(params=build_params("bsp"))
     replicas = build_simulation(chain)
-    junk = [replace(chain.update(0, norm=norm), signature=NO_SIGNATURE) for norm in range(1, 40)]
+    junk = [replace(chain.update(0, norm=norm), signature=NO_SIGNATURE) for norm in range(1, MAX_LIST_LENGTH + 9)]
     deliver(replicas, *junk, *(chain.update(trainer) for trainer in range(3)))
     assert run(replicas, lambda state: state.height == 1)
     assert len(replicas[0].state.head.accepted) == 3
-    assert not any(replica.role.headers for replica in replicas)
+    assert not any(replica.role.updates.headers for replica in replicas)
 
 
 @pytest.mark.parametrize(
@@ -65,7 +66,7 @@ def test_headers_that_can_never_be_voted_on_are_not_kept(changes):
     chain = Chain()
     (replica,) = build_simulation(chain, silent=3)
     replica.deliver(chain.update(**{"trainer": 0, **changes}))
-    assert replica.role.headers == {}
+    assert replica.role.updates.headers == {}
 
 
 def test_an_update_from_a_block_not_yet_read_is_kept_and_scored_later():
@@ -150,12 +151,12 @@ def test_a_copy_does_not_overtake_by_a_header_that_sorts_first():
 
 def test_a_batch_holds_what_the_log_lacks_and_no_more():
     """ROUND-5: own votes not yet counted, headers not yet known, the report once."""
-    chain = Chain(params=build_params("bsp", max_votes_per_batch=2))
+    chain = Chain(params=build_params("bsp"))
     replicas = build_simulation(chain)
     deliver(replicas, *(chain.update(trainer) for trainer in range(3)))
     assert run(replicas, lambda state: state.height == 1)
     batches = [record for record in map(decode_record, replicas[0].log) if isinstance(record, VoteBatch)]
-    assert max(len(batch.votes) for batch in batches) == 2
+    assert [len(ballot.choices) for batch in batches for ballot in batch.ballots] == [3] * len(batches)
     headers = [header for batch in batches for header in batch.headers]
     assert len(headers) == len(set(headers)) == 3
     reported = [batch.validator for batch in batches if batch.report is not None]
@@ -250,10 +251,10 @@ def test_a_vote_is_due_until_the_log_has_it():
         replica._perform(duty)
     role, state = replica.role, replica.state
     batch = rules.build_vote_batch(role, state)
-    assert len(batch.votes) == len(role.unlogged) == 2
-    assert rules.forget_logged(role, state) is role
+    assert len(read_votes(state, batch)) == len(role.updates.unlogged) == 2
+    assert rules.build_vote_batch(role, state) == batch
     replica._perform(Publish(batch))
     replica.catch_up()
     assert rules.build_vote_batch(role, replica.state) is None
-    assert rules.forget_logged(role, replica.state).unlogged == {}
-    assert rules.forget_logged(role, replica.state).votes == role.votes
+    assert role.updates.unlogged == {}
+    assert rules.build_vote_batch(rules.on_recovered(role), state) == batch

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -26,7 +26,6 @@ from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.preparation.data_shards import find_nonfinite_training_value, load_training_shards
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
@@ -59,12 +58,10 @@ def chain() -> Chain:
     return chain
 
 
-def watch(
-    chain: Chain, trainer: int, path: Path | None = None, get_block: Callable[[int], Block | None] = lambda _: None
-) -> tuple[Participation, HealthIssues, HandScheduler]:
+def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Participation, HealthIssues, HandScheduler]:
     health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
     key = chain.trainers[trainer].public_key
-    actual = Participation(f"trainer {trainer}", key, health_issues, scheduler, lambda: "row 3 has nan", get_block)  # type: ignore[arg-type]
+    actual = Participation(f"trainer {trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
     actual._begun = 0
     return actual, health_issues, scheduler
 
@@ -113,25 +110,23 @@ def test_a_spent_privacy_budget_is_told_for_good(
         ("in time", "Kafka may withhold them"),
         ("too late", "after their rounds have closed"),
         ("and rejected", "no update of trainer 2"),
-        ("and no ledger tells", "no update of trainer 2"),
     ],
 )
 def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
     chain: Chain, caplog: pytest.LogCaptureFixture, published: str, cause: str
 ) -> None:
-    def get_block(height: int) -> Block | None:
-        block = chain.blocks[height - 1]
-        if published == "and rejected":
-            decision = replace(block.body.decisions[0], trainer=chain.trainers[ABSENT].public_key)
-            return replace(block, body=replace(block.body, decisions=(decision,)))
-        return None if published == "and no ledger tells" else block
-
-    participation, health_issues, scheduler = watch(chain, ABSENT, get_block=get_block)
+    state = chain.state
+    if published == "and rejected":
+        rejected = copy.copy(chain)
+        rejected.votes(rejected.update(ABSENT), *[-900_000] * state.quorum)
+        rejected.play_round(*range(ABSENT))
+        state = rejected.state
+    participation, health_issues, scheduler = watch(chain, ABSENT)
     participation._height = chain.state.height
     if published != "nothing":
         participation.on_published(chain.state.height - (published == "too late"))
     for _ in range(2):
-        participation.on_block(chain.state)
+        participation.on_block(state)
         scheduler.advance(1)
     assert caplog.text.count(cause) == 1
     assert health_issues.is_reported(f"trainer {ABSENT}") is not published.startswith("and"), (

@@ -21,8 +21,10 @@ from flobc.node.validator_jobs import LocalScorer
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.roles.duty_types import EvaluateBase
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.roles.duty_types import Assess, EvaluateBase
 from flobc.runtime.settings import ValidatorSettings
+from flobc_validator import scoring_pool
 from flobc_validator.scoring_pool import ScoringProcesses
 from tests.support.dialogue import digest
 from tests.support.settings import make_settings
@@ -101,3 +103,45 @@ def test_a_late_validator_computes_the_newest_blocks_from_their_updates(tmp_path
         processes.close()
     assert len(parent.vectors) == 3
     assert [models.has(digest) for digest in parent.vectors] == [has_payloads] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("aggregator", ["weighted_mean", "median"])
+def test_two_workers_compute_what_one_does_although_one_dies_between_its_jobs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, aggregator: str
+) -> None:
+    """AGG-20, JOINT-3."""
+    result = run(
+        task=RUN.task, trainers=32, aggregator=aggregator, encryption=False, rounds=1, directory=tmp_path / "run"
+    )
+    genesis, data = result.state.genesis, tmp_path / "data"
+    FileModels(data / "models").put(genesis.initial_model, result.prepared.initial_model)
+    shutil.copytree(tmp_path / "run" / "payloads", data / "payloads")
+    reader = result.open_chain()
+    states = [step.after for step in fold_log(reader.begin(), reader.records())]
+    scoring = next(state.scoring for state in reversed(states) if state.scoring)
+    closed = next(state.closed for state in states if state.closed)
+    duty = Assess(scoring, states[0].head.header, None, genesis.training)
+    one, two = (
+        ScoringProcesses(build_settings(data).model_copy(update={"scorers": count}), genesis, Metrics())
+        for count in (1, 2)
+    )
+    call_each = two._call_each
+    fatal = [scoring_pool._compare] if aggregator == "median" else [scoring_pool._add]
+
+    def kill_first(work, arguments):
+        if work in fatal:
+            fatal.clear()
+            psutil.Process(two.list_workers()[1]).kill()
+        return call_each(work, arguments)
+
+    monkeypatch.setattr(two, "_call_each", kill_first)
+    try:
+        two.prepare()
+        with pytest.raises(TransientError, match="a new one replaces it"):
+            two.assess(duty)
+        assert two.assess(duty) == one.assess(duty)
+        assert two.aggregate(closed, duty.parent) == result.blocks[0].result
+    finally:
+        one.close()
+        two.close()

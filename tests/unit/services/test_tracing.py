@@ -20,12 +20,12 @@ from flobc.node.schedulers import WallScheduler
 from flobc.node.topic_threads import Outbox
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id, spanning, within
 from flobc.ports.topics import Entry
-from flobc.protocol.messages import Fault, Seal, Timeout, Vote, VoteBatch, encode_record
+from flobc.protocol.messages import Fault, Seal, Timeout, UpdateHeader, Vote, encode_record
 from flobc.runtime.service_logs import JsonFormatter
 from flobc.runtime.tracing import MAX_KNOWN, KnownTraces
 from flobc_ledger.tracing import LedgerTraces
 from flobc_validator.tracing import TracedLog, ValidatorTraces
-from tests.support.dialogue import build_params, digest
+from tests.support.dialogue import Chain, build_batch, build_params, digest
 from tests.support.services import TASK, ServiceSimulation
 from tests.support.settings import make_settings
 from tests.support.spans import TRACE, KeptSpans, find_orphans, is_connected, select_update
@@ -93,9 +93,13 @@ class Acknowledging:
         return answer
 
 
-def build_votes(*updates: bytes) -> bytes:
-    votes = tuple(Vote(update, 5, Fault.NONE, 0) for update in updates)
-    return encode_record(VoteBatch(digest("chain"), digest("v"), None, (), votes))
+CHAIN = Chain()
+UPDATE = CHAIN.update(0)
+
+
+def build_votes(*headers: UpdateHeader) -> bytes:
+    votes = [Vote(header.update_id, 5, Fault.NONE, 0) for header in headers]
+    return encode_record(build_batch(CHAIN.state, digest("v"), headers, votes))
 
 
 def build_seal(height: int = 2) -> bytes:
@@ -104,9 +108,9 @@ def build_seal(height: int = 2) -> bytes:
 
 def test_a_vote_says_of_each_update_where_it_belongs(kept: KeptSpans) -> None:
     topic, traces = Acknowledging(), ValidatorTraces(kept.tracer)
-    traces.on_begun(digest("a"), Entry(0, 0, b"", (TRACE,)))
+    traces.on_begun(UPDATE.update_id, Entry(0, 0, b"", (TRACE,)))
     outbox = Outbox(topic)  # type: ignore[arg-type]  # all of a topic that is asked for
-    log, record = TracedLog(outbox, traces), build_votes(digest("a"), digest("unknown"))
+    log, record = TracedLog(outbox, traces, lambda: CHAIN.state), build_votes(UPDATE, CHAIN.update(1))
     log.append(b"", record).result(PATIENCE_S)
     timeout = encode_record(Timeout(digest("chain"), digest("v"), 1, 0))
     log.append(b"", timeout).result(PATIENCE_S)
@@ -116,13 +120,13 @@ def test_a_vote_says_of_each_update_where_it_belongs(kept: KeptSpans) -> None:
     assert get_trace_id(first) == get_trace_id(TRACE) != get_trace_id(second)
     spans = {span.span_id: span for span in kept.list_spans() if span.name == "vote"}
     assert spans[get_span_id(first)].parent_id == get_span_id(TRACE)
-    assert spans[get_span_id(first)].attributes == {"update": digest("a").hex(), "score": 5, "fault": "none"}
+    assert spans[get_span_id(first)].attributes == {"update": UPDATE.update_id.hex(), "score": 5, "fault": "none"}
 
 
 def test_a_record_that_is_not_taken_says_so_in_its_span(kept: KeptSpans) -> None:
     topic = Acknowledging(TransientError("away", 1.0))
     outbox = Outbox(topic)  # type: ignore[arg-type]
-    answer = TracedLog(outbox, ValidatorTraces(kept.tracer)).append(b"", build_seal())
+    answer = TracedLog(outbox, ValidatorTraces(kept.tracer), lambda: CHAIN.state).append(b"", build_seal())
     assert isinstance(answer.exception(10), TransientError)
     outbox.stop(PATIENCE_S)
     (span,) = kept.list_spans()
@@ -145,7 +149,7 @@ noise = st.builds(
         st.binary(max_size=200),
         st.binary(max_size=60).map(lambda rest: b"\x01" + rest),
         st.binary(max_size=60).map(lambda rest: b"\x04" + rest),
-        st.sampled_from([build_votes(), build_votes(digest("a")), build_seal()]),
+        st.sampled_from([build_votes(), build_votes(UPDATE), build_seal()]),
     ),
     st.lists(st.sampled_from(["", TRACE]), min_size=1, max_size=5).map(tuple),
 )

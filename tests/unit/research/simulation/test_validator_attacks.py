@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from flobc.errors import NotFoundError, UsageError
-from flobc.protocol.consensus.state import PendingUpdate, VoteEntry
+from flobc.protocol.consensus.ballots import pack_votes
+from flobc.protocol.consensus.state import PendingUpdate
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
     Fault,
@@ -18,6 +19,7 @@ from flobc.protocol.messages import (
     Seal,
     Timeout,
     UpdateHeader,
+    Verdict,
     Vote,
     VoteBatch,
     decode_record,
@@ -36,6 +38,7 @@ from flobc.research.attacks.byzantine_validators import (
     Silent,
 )
 from flobc.research.attacks.registry import parse_validator_attack
+from tests.support.dialogue import read_votes
 from tests.support.hand_scheduler import HandScheduler
 
 FRIEND, RIVAL, CHAIN, MODEL = b"f" * 32, b"r" * 32, b"c" * 32, b"m" * 32
@@ -94,7 +97,8 @@ class Kept:
 
 
 def build_batch(*votes):
-    return encode_record(sign(VoteBatch(CHAIN, ME, None, (), votes), IDENTITY))
+    pending = {update: PendingUpdate(None, 0, place, {}) for place, update in enumerate((UPDATE, LATER))}
+    return encode_record(sign(VoteBatch(CHAIN, ME, None, (), pack_votes(pending, (), votes)), IDENTITY))
 
 
 def test_silence_sends_nothing_and_is_never_answered() -> None:
@@ -150,13 +154,13 @@ def test_who_equivocates_signs_both_of_what_excludes_each_other() -> None:
     wrapped.append(b"", build_batch(Vote(UPDATE, 7_000, Fault.NONE, 40)))
     assert log.records[:5:2] == [seal, ready, timeout]
     assert log.records[1].header == log.records[3].header != seal.header
-    assert [record.votes[0].score for record in log.records[5:]] == [7_000, -7_000]
+    assert [record.ballots[0].verdicts[0].score for record in log.records[5:]] == [7_000, -7_000]
     assert all(verify_message(record) for record in log.records)
 
 
 def test_a_lazy_copy_waits_and_votes_as_others_did() -> None:
-    own = VoteEntry(3_000, Fault.NONE, 1)
-    others = {ME: own, b"b" * 32: VoteEntry(9_000, Fault.NONE, 60), b"d" * 32: VoteEntry(5_000, Fault.NONE, 50)}
+    own = Verdict(3_000, Fault.NONE, 1)
+    others = {ME: own, b"b" * 32: Verdict(9_000, Fault.NONE, 60), b"d" * 32: Verdict(5_000, Fault.NONE, 50)}
     clock, log = HandScheduler(), Kept()
     who = build_accomplice(clock, dict(sorted(others.items())))
     drawn = LazyCopy().wrap_scorer(ThreeVotes(), who).score(build_duties()[:1], 40)
@@ -167,7 +171,7 @@ def test_a_lazy_copy_waits_and_votes_as_others_did() -> None:
     assert not log.records
     clock.advance(1)
     (batch,) = log.records
-    assert batch.votes == (Vote(UPDATE, others[first].score, Fault.NONE, 40),)
+    assert read_votes(who.get_state(), batch) == [Vote(UPDATE, others[first].score, Fault.NONE, 40)]
     assert verify_message(batch)
     assert answer.done()
 
