@@ -2,6 +2,7 @@
 
 ``flobc up`` starts 100 trainers in four processes, four validators and a ledger. Task and parameters are the defaults.
 The result is the CPU time of all these processes, Kafka and Redis, divided by the number of accepted updates.
+It also has the bytes that a round adds to the log, and those that a process of trainers gets from the ledger.
 """
 
 from __future__ import annotations

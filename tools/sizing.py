@@ -105,9 +105,9 @@ class Deployment:
 
 
 def compute_block_bytes(chain: Deployment) -> int:
-    """A block: 442 bytes, 80 per validator, 168 per seal, 352 per update, and 49 per vote on an update."""
+    """A block: 474 bytes, 80 per validator, 168 per seal, 352 per update, and 49 per vote on an update."""
     votes = chain.trainers * chain.validators
-    return 442 + 80 * chain.validators + 168 * get_quorum(chain.validators) + 352 * chain.trainers + 49 * votes
+    return 474 + 80 * chain.validators + 168 * get_quorum(chain.validators) + 352 * chain.trainers + 49 * votes
 
 
 def compute_state_bytes(chain: Deployment) -> int:
@@ -116,10 +116,18 @@ def compute_state_bytes(chain: Deployment) -> int:
 
 
 def compute_log_bytes(chain: Deployment) -> int:
-    """The log per block: 665 bytes per validator, 245 per update, 185 per vote, and what Kafka adds to each record."""
+    """The log per block: 900 bytes per validator, 400 per update, 64 per vote, and what Kafka adds to each record.
+
+    This holds if each update arrives by itself. Updates that arrive together need less than half of it.
+    """
     votes = chain.trainers * chain.validators
-    size_bytes = 665 * chain.validators + 185 * votes + 245 * chain.trainers
-    return size_bytes + RECORD_BYTES * (3 * chain.validators + votes)
+    size_bytes = 900 * chain.validators + 400 * chain.trainers + 64 * votes
+    return size_bytes + RECORD_BYTES * (4 * chain.validators + chain.trainers)
+
+
+def compute_proof_bytes(chain: Deployment) -> int:
+    """A header with the proof of one trainer: 1,000 bytes, 200 per validator, 168 per seal, and 32 per level."""
+    return 1000 + 200 * chain.validators + 168 * get_quorum(chain.validators) + 32 * chain.trainers.bit_length()
 
 
 def compute_kafka_disk(chain: Deployment) -> float:
@@ -267,6 +275,20 @@ The latter depends on the model's
 activations and the batch size. With another scheme than `bsp`, validators also keep late updates. An explorer needs
 160 MiB of memory, and a few hundred bytes of disk per update.
 
+## What to scale
+
+A [load test](load-tests.md) says which role limits a round.
+
+| add | when | what it costs |
+|---|---|---|
+| validators | more of them may fail or lie (3f + 1 tolerate f), or a site's data must be heard | each checks every update, so no round gets faster; Kafka sends all updates once more |
+| `validators.scorers` | validators limit the round, and `flobc_workers_cpu_seconds_total` rises by a second per second and scorer while they work | a core and a copy of the task for each |
+| ledgers | one may fail, or their network or CPU is full, because each sends a step to each of its trainer processes | each reads the whole log |
+
+Scorers divide the trainers among them. They help most with large updates and with `--scoring alone`. With updates of
+40 kB, two thirds of a validator's work are in its main process, so more than two gain little. Only the first scorer
+evaluates and trains the round's model, and runs rules that compare updates, such as `median`.
+
 ## Formulas
 
 """
@@ -373,7 +395,7 @@ def build_page() -> str:
         redis_kb=redis_bytes / 1000,
         log_kb=compute_log_bytes(ten) / 1000,
     )
-    parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes)
+    parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes, compute_proof_bytes)
     formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]
     description = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]
     end = build_large_models() + PROOF

@@ -162,7 +162,7 @@ validators:
   # The number of validators; null means 2, the number of `data.parties`, or the validators' part by `ratio`.
   # Below 4, the chain tolerates no failure.
   replicas: null
-  # The number of processes per validator that score updates.
+  # The number of processes per validator that open, check, add and score updates. Give each one a core.
   scorers: 1
   # Keep all settled updates on each validator's volume as well. The volume then grows without limit.
   keepPayloads: false

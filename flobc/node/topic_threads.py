@@ -6,6 +6,7 @@ import logging
 import queue
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -24,17 +25,21 @@ This limits a node's memory if attackers flood the topic.
 """
 SHORTEST_PAUSE_S = 0.02
 """Shortest pause between two reads of the updates topic. With ten trainers, it saves a tenth of a round's CPU time."""
-LONGEST_PAUSE_S = 0.25
+LONGEST_PAUSE_S = 1.0
 UPDATE_S = 0.002
 """About the time that a validator needs for the smallest update."""
-LOG_PAUSE_S = 0.000_25
-"""For each update of the last block. A validator needs about this long for it in each phase of a round."""
-LONGEST_LOG_PAUSE_S = 0.05
+LOG_PAUSE_S = 0.000_08
+"""For each update of the last block, and each record of a quorum. Four validators need about this long for a phase."""
+LONGEST_LOG_PAUSE_S = 0.1
 PAUSE_PART_S = 0.02
-"""A pause is waited in such parts. After a large batch it ends with the first, because more records may be waiting."""
-LARGE_BATCH_RECORDS = 250
-LARGE_BATCH_BYTES = 2_000_000
-"""Half of the records that one read from Kafka returns at most, and half of the bytes for one partition."""
+"""A pause is computed again after this time, when the loop has seen the batch, and then after twice as long each time.
+
+After a large batch it ends with the first part, because more records may be waiting.
+"""
+LARGE_BATCH_RECORDS = 500
+LARGE_BATCH_BYTES = 8_000_000
+LARGE_PARTITION_BYTES = 2_000_000
+"""The records that one read from Kafka returns at most, and half of its bytes: in all, and of one partition."""
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +55,7 @@ def compute_updates_pause_s(missing: int) -> float:
 
 def compute_log_pause_s(state: ChainState) -> float:
     """Return the pause between two reads of the log. All validators' records of one phase then need only two reads."""
-    return min(state.head.header.num_decisions * LOG_PAUSE_S, LONGEST_LOG_PAUSE_S)
+    return min(state.head.header.num_decisions * state.quorum * LOG_PAUSE_S, LONGEST_LOG_PAUSE_S)
 
 
 class TopicReader:
@@ -142,11 +147,20 @@ class TopicReader:
                 self._pause(entries)
 
     def _pause(self, entries: list[Entry]) -> None:
-        is_large = len(entries) >= LARGE_BATCH_RECORDS or sum(len(each.value) for each in entries) >= LARGE_BATCH_BYTES
+        sizes: Counter[int] = Counter()
+        for entry in entries:
+            sizes[entry.partition] += len(entry.value)
+        is_large = (
+            len(entries) >= LARGE_BATCH_RECORDS
+            or sizes.total() >= LARGE_BATCH_BYTES
+            or max(sizes.values()) >= LARGE_PARTITION_BYTES
+        )
         start_s = time.monotonic()
+        part_s = PAUSE_PART_S
         while (left_s := start_s + self._get_pause_s() - time.monotonic()) > 0:
-            if self._stopping.wait(min(left_s, PAUSE_PART_S)) or is_large:
+            if self._stopping.wait(min(left_s, part_s)) or is_large:
                 return
+            part_s *= 2
 
     def _read(self) -> list[Entry]:
         self._reads += 1

@@ -71,6 +71,17 @@ MAX_LENGTH = 1 << 24
 """Longest byte string or collection that a decoder accepts, far above any valid record (WIRE-5)."""
 
 
+def replace_fields(value: T, /, **changes: Any) -> T:
+    """Return what ``dataclasses.replace`` does, in a tenth of the time. A round calls this seven times per update.
+
+    The dataclass must have no cached property, because its value would be copied.
+    """
+    copy = object.__new__(type(value))
+    vars(copy).update(vars(value), **changes)
+    assert len(vars(copy)) == len(vars(value)), "only existing fields can change"
+    return copy
+
+
 class _Reader:
     """A cursor over received bytes. It raises an error instead of reading past their end."""
 

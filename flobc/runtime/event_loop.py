@@ -33,6 +33,8 @@ FIRST_RETRY_S = 0.25
 LONGEST_RETRY_S = 5.0
 _WATCH = "watch"
 """The kind of repeated jobs. They mostly wait for servers, so they do not count as busy time."""
+COLLECT_AFTER = 10_000
+"""New objects between two garbage collections. With Python's 700, they take a sixth of the time for a large round."""
 _TIMED_JOBS = frozenset(("train", "spool", "store", "snapshot"))
 """Kinds of jobs whose duration the loop measures. Other code measures the other kinds."""
 
@@ -75,6 +77,7 @@ class EventLoop:
         """Handle events. **Raises** the FlobcError that was passed to ``fail``, and any exception in a job."""
         gc.collect()
         gc.freeze()  # loaded modules are never freed, so garbage collections can skip them
+        gc.set_threshold(max(COLLECT_AFTER, gc.get_threshold()[0]))
         self.watchdog.start()
         try:
             self.scheduler.run_until(self._is_finished)

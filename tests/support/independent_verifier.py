@@ -106,6 +106,10 @@ def get_wire(version, sections=LAYOUTS.partition("## Studies")[0]):  # noqa: B00
     return Wire(sections + "".join(text for text in EARLIER if text.startswith(f"{version}\n")))
 
 
+def read_genesis(data):
+    return get_wire(int.from_bytes(data[:2])).decode(data, "Genesis")
+
+
 def tag(name):
     text = f"flobc/1/{name}".encode()
     return bytes([len(text)]) + text
@@ -172,7 +176,7 @@ def verify_export(path, chain):
     """Return the digest of the newest header."""
     with zipfile.ZipFile(path) as export:
         entries = {name: export.read(name) for name in sorted(export.namelist())}
-    genesis = CHAINS.decode(entries["genesis"], "Genesis")
+    genesis = read_genesis(entries["genesis"])
     blocks = check_blocks(genesis, [data for name, data in entries.items() if name.startswith("blocks/")], chain)
     updates = [update for block in blocks for update in block["body"]["headers"]]
     for name, data in entries.items():
@@ -185,13 +189,12 @@ def verify_export(path, chain):
             require(update in updates and update["payload_root"] == root, "WIRE-16")
     for frame in split_frames(entries["log"], extra=4):
         require(zlib.crc32(frame[4:]).to_bytes(4) == frame[:4], "CHAIN-44")
-    return CHAINS.digest(blocks[-1]["header"], "Header")
+    return get_wire(genesis["version"]).digest(blocks[-1]["header"], "Header")
 
 
 def verify_model(folder, chain):
     """Return the digest of a model whose tensors are all trained, and in float32."""
-    encoded = (folder / "genesis").read_bytes()
-    genesis = get_wire(int.from_bytes(encoded[:2])).decode(encoded, "Genesis")
+    genesis = read_genesis((folder / "genesis").read_bytes())
     blocks = check_blocks(genesis, split_frames((folder / "flobc.blocks").read_bytes()), chain)
     vector = io.BytesIO((folder / "flobc.vector").read_bytes())
     digest = compute_model_digest(genesis, vector.getvalue())

@@ -48,7 +48,7 @@ def compute_norm(parts: Squares) -> int:
 
     **Raises** PayloadFault (``out_of_range``) if the norm does not fit into a header.
     """
-    squares = parts.sum(axis=0)
+    squares = parts[0] if len(parts) == 1 else parts.sum(axis=0)
     total = sum(int(squares[exponent]) << (2 * exponent) for exponent in squares.nonzero()[0].tolist())
     # A mantissa's unit is 2^(e - 142).
     norm = isqrt(total) >> (142 - NORM_BITS)

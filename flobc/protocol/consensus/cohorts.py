@@ -67,7 +67,7 @@ def list_rekeyed(state: ChainState) -> set[bytes]:
 def needs_new_cohort(state: ChainState) -> bool:
     """Return whether the open round closes without a step, because only the next cohort can make one (MASK-4)."""
     core = state.core
-    if (cohort := core.cohort) is None:
+    if core.cohort is None:
         return False
     new = list_rekeyed(state)
     decided = state.round_view.decided_trainers

@@ -20,6 +20,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Closing, Decision
 from flobc.protocol.consensus.state import ChainState, is_decided
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.encoding import replace_fields
 from flobc.protocol.messages import Presence, Status, Timeout
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import SyncParams, get_target
@@ -79,9 +80,9 @@ def apply_presence(state: ChainState, record: Presence) -> ChainState:
         raise RemoteProtocolError("SYNC-22", "a trainer's newest record, with a change that is allowed now", actual)
     entry = replace(core.trainers[record.trainer], status=record.status, presence_number=record.number)
     if record.status is Status.PRESENT:
-        entry = replace(entry, returns=entry.returns + 1, missed=0)
+        entry = replace_fields(entry, returns=entry.returns + 1, missed=0)
     else:
-        entry = replace(entry, absent_height=core.height)
+        entry = replace_fields(entry, absent_height=core.height)
     return replace(state, core=replace(core, trainers={**core.trainers, record.trainer: entry}))
 
 
@@ -115,13 +116,13 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
     is_at_deadline = closing is Closing.DEADLINE or (closing is Closing.KEYS and core.step > 0)
     if is_at_deadline and get_target(sync, view) is not None:
         for key in sorted(set(view.active) - set(view.decided_trainers)):
-            entry = replace(trainers[key], absent_height=core.height, presence_height=core.height + 1)
+            entry = replace_fields(trainers[key], absent_height=core.height, presence_height=core.height + 1)
             status = Status.OVERDUE if may_return(sync, entry, core.height + 1) else Status.MISSING
-            trainers[key] = replace(entry, status=status)
+            trainers[key] = replace_fields(entry, status=status)
     scored = {item.trainer for item in decisions if item.is_scored}
     for header in (item.header for item in core.pending.values() if is_decided(state, item)):
         entry = trainers[header.trainer]
-        trainers[header.trainer] = replace(
+        trainers[header.trainer] = replace_fields(
             entry,
             # An update from an older base may have been on its way when the trainer stopped.
             status=Status.PRESENT if header.base_height > entry.absent_height else entry.status,

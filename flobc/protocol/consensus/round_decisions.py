@@ -60,7 +60,7 @@ from flobc.protocol.consensus.trainer_sampling import draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
 from flobc.protocol.consensus.update_weights import clip, weigh
-from flobc.protocol.encoding import compute_digest
+from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
@@ -152,7 +152,7 @@ def _mark_copies(core: CoreState, decisions: list[Decision]) -> list[Decision]:
         if item.reason is not Reason.ACCEPTED:
             marked.append(item)
             continue
-        marked.append(replace(item, reason=Reason.DUPLICATE) if root in owned else item)
+        marked.append(replace_fields(item, reason=Reason.DUPLICATE) if root in owned else item)
         owned.add(root)
     return marked
 
@@ -167,7 +167,7 @@ def _supersede(decisions: list[Decision]) -> list[Decision]:
         if item.reason is Reason.ACCEPTED:
             newest[item.trainer] = max(newest.get(item.trainer, (-1, -1)), (item.base_height, item.k))
     return [
-        replace(item, reason=Reason.SUPERSEDED)
+        replace_fields(item, reason=Reason.SUPERSEDED)
         if item.reason is Reason.ACCEPTED and newest[item.trainer] != (item.base_height, item.k)
         else item
         for item in decisions
@@ -184,13 +184,18 @@ def _decide_updates(state: ChainState) -> Body:
     decisions = []
     headers = []
     votes = []
+    hashed: dict[tuple[int, ...], tuple[CountedVotes, bytes]] = {}
     for update, item in sorted(decided, key=lambda pair: (pair[1].position, pair[1].place)):
         header = item.header
         staleness = core.height - item.header.base_height
         reason, fault, score = _judge(state, item)
-        counted = [item.votes[key] for key in sorted(item.votes)]
+        # Updates that were judged together have the same objects as their votes, and are hashed only once.
+        if (same := tuple(map(id, item.votes.values()))) not in hashed:
+            counted = CountedVotes(tuple(item.votes[key] for key in sorted(item.votes)))
+            hashed[same] = counted, compute_digest(counted)
+        counted, digest = hashed[same]
         headers.append(header)
-        votes.append(CountedVotes(tuple(counted)))
+        votes.append(counted)
         decisions.append(
             Decision(
                 update=update,
@@ -203,7 +208,7 @@ def _decide_updates(state: ChainState) -> Body:
                 staleness=staleness,
                 discount=compute_discount(state.params.sync, staleness),
                 weight=0,
-                votes=compute_digest(votes[-1]),
+                votes=digest,
             )
         )
     return Body(tuple(_supersede(_mark_copies(core, decisions))), tuple(headers), tuple(votes), ())
@@ -244,7 +249,7 @@ def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[byte
     height = state.core.height + 1
     owners = {item.update for item in decisions if item.reason in (Reason.ACCEPTED, Reason.SUPERSEDED)}
     return {
-        key: replace(known, accepted_height=height) if known.update in owners else known
+        key: replace_fields(known, accepted_height=height) if known.update in owners else known
         for key, known in state.core.known.items()
         if is_base_allowed(state.params.sync, known.base_height, height)
     }
@@ -260,7 +265,7 @@ def _count_missed(state: ChainState, core: CoreState, decisions: Sequence[Decisi
         entry = trainers[key]
         missed = 0 if key in present else min(entry.missed + 1, state.params.sync.liveness_rounds)
         if missed != entry.missed:
-            trainers[key] = replace(entry, missed=missed)
+            trainers[key] = replace_fields(entry, missed=missed)
     return trainers
 
 
@@ -276,9 +281,9 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         if item.is_scored:
             entry = trainers[item.trainer]
             scored_height = height if body.passes else entry.last_scored_height
-            trainers[item.trainer] = replace(entry, last_scored_height=scored_height, last_norm=header.norm)
+            trainers[item.trainer] = replace_fields(entry, last_scored_height=scored_height, last_norm=header.norm)
         if item.reason is Reason.ACCEPTED:
-            trainers[item.trainer] = replace(
+            trainers[item.trainer] = replace_fields(
                 trainers[item.trainer],
                 last_accepted_height=height,
                 last_used_base=item.base_height,
@@ -321,7 +326,9 @@ def _hold_back_few(state: ChainState, body: Body) -> Body:
     """Return the body without a step if fewer than ``min_updates`` updates would make it (ROUND-19)."""
     if sum(item.is_aggregated and item.clip > 0 for item in body.decisions) >= state.params.sync.min_updates:
         return body
-    unused = (replace(item, reason=Reason.TOO_FEW, weight=0) if item.is_aggregated else item for item in body.decisions)
+    unused = (
+        replace_fields(item, reason=Reason.TOO_FEW, weight=0) if item.is_aggregated else item for item in body.decisions
+    )
     return replace(body, decisions=tuple(unused))
 
 

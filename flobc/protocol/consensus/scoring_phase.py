@@ -19,7 +19,7 @@ from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedV
 from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_step_refused
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
-from flobc.protocol.encoding import compute_digest
+from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     MAX_PASSES,
@@ -47,7 +47,7 @@ def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRou
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
     entries = state.core.trust.entries
     decisions = [
-        replace(item, reason=Reason.LOW_TRUST)  # JOINT-2
+        replace_fields(item, reason=Reason.LOW_TRUST)  # JOINT-2
         if item.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[item.trainer])
         else item
         for item in clip(state, body).decisions
@@ -64,7 +64,7 @@ def plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
         # A half, an eighth, a 32nd. At a high learning rate, a quarter is often refused too, and passes are few.
         halvings = 2 * backoff - 3
         shortened = [
-            replace(item, clip=item.clip >> halvings) if item.is_aggregated else item for item in body.decisions
+            replace_fields(item, clip=item.clip >> halvings) if item.is_aggregated else item for item in body.decisions
         ]
         return set_decisions(body, shortened), ScoringPass(Backstop.SHORT_STEP, weights, {})
     is_plain = backoff == 1 and state.params.optimizer.name != "none"
@@ -151,7 +151,8 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
         unused = [
-            replace(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item for item in body.decisions
+            replace_fields(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item
+            for item in body.decisions
         ]
         body = set_decisions(body, unused)
         done = replace(done, backstop=Backstop.NO_STEP)
@@ -220,5 +221,5 @@ def _record_scores(state: ChainState, body: Body) -> Body:
             tuple(CountedVote(key, score, Fault.NONE, arrivals.get(key, usual_ms)) for key, score in scores.items())
         )
         score = sorted(scores.values(), reverse=True)[count_doubted(len(state.validators))]
-        decisions[index] = replace(decisions[index], score=score, votes=compute_digest(votes[index]))
+        decisions[index] = replace_fields(decisions[index], score=score, votes=compute_digest(votes[index]))
     return replace(body, decisions=tuple(decisions), votes=tuple(votes))

@@ -45,7 +45,7 @@ from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
-from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
+from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, replace_fields, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_recorded_genesis
 from flobc.protocol.masking import Cohort, build_first_cohort
 from flobc.protocol.messages import (
@@ -328,7 +328,7 @@ class ClosedRound:
             actual = f"{len(result.shares)} shares and {len(result.treatments)} treatments"
             raise RemoteProtocolError("ROUND-13", f"a share and a treatment for each of {len(indices)} updates", actual)
         for index, share, treatment in zip(indices, result.shares, result.treatments, strict=True):
-            decisions[index] = replace(decisions[index], share=share, treatment=treatment)
+            decisions[index] = replace_fields(decisions[index], share=share, treatment=treatment)
         body = replace(self.body, decisions=tuple(decisions))
         root = compute_decisions_root(body.decisions)
         header = replace(
@@ -347,7 +347,7 @@ def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
     template = replace(
         block.header, decisions_root=NO_DIGEST, model=NO_DIGEST, rule="", optimizer=OptimizerState(), model_step=None
     )
-    decisions = tuple(replace(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
+    decisions = tuple(replace_fields(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
     return ClosedRound(params, template, replace(block.body, decisions=decisions))
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from flobc.protocol.blocks import FACTOR_ONE, Body, Decision, Reason
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
+from flobc.protocol.encoding import replace_fields
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.trust import (
     KNOWN_TO_DIFFER_FACTOR,
@@ -45,7 +46,7 @@ def weigh(state: ChainState, body: Body) -> Body:
     return set_decisions(
         body,
         [
-            replace(item, weight=by_trainer[item.trainer] if item.reason is Reason.ACCEPTED else 0)
+            replace_fields(item, weight=by_trainer[item.trainer] if item.reason is Reason.ACCEPTED else 0)
             for item in body.decisions
         ],
     )
@@ -77,7 +78,7 @@ def clip(state: ChainState, body: Body) -> Body:
         if item.trainer in state.params.scoring.known_to_differ:
             bound *= KNOWN_TO_DIFFER_FACTOR
         is_long = item.is_scored and 0 < bound < header.norm
-        decisions.append(replace(item, clip=bound * FACTOR_ONE // header.norm) if is_long else item)
+        decisions.append(replace_fields(item, clip=bound * FACTOR_ONE // header.norm) if is_long else item)
     return set_decisions(body, decisions)
 
 

@@ -27,6 +27,7 @@ from flobc.protocol.consensus.state import (
     is_in_window,
 )
 from flobc.protocol.consensus.trainer_sampling import is_in_sample
+from flobc.protocol.encoding import replace_fields
 from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import (
     BaseReport,
@@ -123,7 +124,7 @@ def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: di
         # The log lacks updates that came too late. So the trainer's own count is used, unless it is too low (PRIV-16).
         updates = min(max(entry.updates + 1, header.updates), MAX_UPDATES)
         known_height = max(entry.presence_height, header.base_height)  # SYNC-22
-        trainers[header.trainer] = replace(entry, updates=updates, presence_height=known_height)
+        trainers[header.trainer] = replace_fields(entry, updates=updates, presence_height=known_height)
     return replace(state, core=replace(core, pending=pending, known=known, trainers=trainers))
 
 

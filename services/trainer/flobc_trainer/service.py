@@ -69,7 +69,7 @@ REJOIN_MS = 5_000
 """A request to join is sent again with each block, and without one after this time. Validators keep none on disk."""
 SPOOL_S = 0.004
 """About the time to store a small update durably. The trainers of a process store theirs one after the other."""
-LONGEST_LINGER_S = 0.1
+LONGEST_LINGER_S = 0.5
 
 SHORTEST_REPEAT_S = 30.0
 """Updates are sent again if no new block has arrived for at least this long. Sending one update may take long."""

@@ -290,7 +290,7 @@ def compute_vote_delay_ms(round_timeout_ms: int) -> int:
     A longer delay saves records of the log, which every validator and ledger must read. A round waits for it only
     if the first validator fails.
     """
-    return min(max(50, round_timeout_ms // 100), 500)
+    return min(max(50, round_timeout_ms // 100), 2_000)
 
 
 def _nothing() -> None:
@@ -534,7 +534,8 @@ class ValidatorService:
 
     def _get_pause_s(self) -> float:
         """Return the pause between two reads of the updates topic. Any thread may call this."""
-        return compute_updates_pause_s(self._awaited - self._node.held_updates)
+        longest_s = compute_vote_delay_ms(self.state.params.sync.round_timeout_ms) / 1000  # far below the deadline
+        return min(compute_updates_pause_s(self._awaited - self._node.held_updates), longest_s)
 
     def _on_record(self, step: Step) -> None:
         if step.committed is not None and self._best is not None:

@@ -85,7 +85,11 @@ def test_without_a_limit_votes_wait_for_the_timer() -> None:
 
 
 def test_the_limit_of_a_service_grows_with_the_period() -> None:
-    assert [compute_vote_delay_ms(round_timeout_ms) for round_timeout_ms in (100, 20_000, 3_600_000)] == [50, 200, 500]
+    assert [compute_vote_delay_ms(round_timeout_ms) for round_timeout_ms in (100, 20_000, 3_600_000)] == [
+        50,
+        200,
+        2_000,
+    ]
 
 
 class Round:
