@@ -1,8 +1,8 @@
 """Measure the CPU time of an update in a system of many trainers, with real Kafka, Redis and gRPC.
 
-``flobc up`` starts 100 trainers in four processes, four validators and a ledger. Task and parameters are the defaults.
-The result is the CPU time of all these processes, Kafka and Redis, divided by the number of accepted updates.
-It also has the bytes that a round adds to the log, and those that a process of trainers gets from the ledger.
+``flobc up`` starts the trainers in four processes, the validators and a ledger, with the default parameters. The result
+is the CPU time of each role, divided by the number of accepted updates. It also has the bytes that a round adds to the
+log, and those that the last process of trainers gets from the ledger. With the synthetic task, it has one trainer.
 """
 
 from __future__ import annotations
@@ -17,30 +17,35 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from bench.support.processes import read_process
+from bench.support.processes import Usage, read_process
 from bench.support.system_usage import measure_usage
-from flobc.chain.local_system_directory import get_process
+from flobc.chain.local_system_directory import get_process, load_plan
 from flobc.text.formatting import build_table
 
 PROGRAM = "import sys; from flobc.cli.main import main; sys.exit(main())"
-SYSTEM = "--trainers 100 --trainers-per-process 25 --validators 4 --ledgers 1"
-WARM_UP = 8
-"""In the first rounds, kernels are compiled and Java compiles Kafka."""
+_SYNTHETIC = "--task synthetic:parameters=20000"
+SYSTEMS = {
+    "digits": ("--trainers 100 --trainers-per-process 25 --validators 4", 8),
+    "100:4": (f"{_SYNTHETIC} --trainers 100 --trainers-per-process 33 --validators 4", 8),
+    "100:16": (f"{_SYNTHETIC} --trainers 100 --trainers-per-process 33 --validators 16", 3),
+    "1000:4": (f"{_SYNTHETIC} --trainers 1000 --trainers-per-process 333 --validators 4", 2),
+}
+"""Options, and the rounds that are not measured, in which kernels are compiled and Java compiles Kafka."""
 SILENCE_S = 180.0
 POLL_S = 0.05
-ALL = "all"
 _BLOCK = re.compile(rb"block (\d+): (\d+) accepted")
 
 
 @contextmanager
-def running(root: Path, options: Sequence[str]) -> Iterator[dict[str, int | None]]:
+def running(root: Path, options: Sequence[str], python: str = sys.executable) -> Iterator[dict[str, int | None]]:
     """Context manager: run a system, and yield its process ids by name."""
 
     def ask(*arguments: str) -> Any:
-        command = [sys.executable, "-c", PROGRAM, *arguments, "--dir", str(root), "--quiet", "--json"]
+        command = [python, "-P", "-c", PROGRAM, *arguments, "--dir", str(root), "--quiet", "--json"]
         return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
     try:
@@ -70,34 +75,59 @@ def wait_for_blocks(root: Path, count: int) -> int:
     return height
 
 
-def measure_update_cpu_ms(options: Sequence[str], rounds: int) -> dict[str, float]:
-    """Return the CPU milliseconds of an update in a new system: by role, and of ``ALL`` roles."""
+def count_received(root: Path, pid: int | None) -> int:
+    """Return the bytes that a process has received from the ledger."""
+    port = load_plan(root).ledgers[0].rpartition(":")[2]
+    sockets = subprocess.check_output(["ss", "-tinpHO", "state", "established", f"dport = :{port}"], text=True)
+    return sum(map(int, re.findall(rf"pid={pid},.*bytes_received:(\d+)", sockets)))
+
+
+def measure_system(name: str, options: Sequence[str], rounds: int, python: str) -> dict[str, float]:
+    """Return the figures of a new system by their titles."""
+    system, warm_up = SYSTEMS[name]
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         root = Path(folder) / "chain"
-        with running(root, options) as processes:
+        with running(root, [*system.split(), "--ledgers", "1", *options], python) as processes:
             if read_process(Path(f"/proc/{processes['kafka']}")).command.startswith("docker"):
                 raise SystemExit("Kafka runs in Docker, where its CPU time is not counted; stop the Docker engine.")
-            first = wait_for_blocks(root, WARM_UP)
-            before = measure_usage(processes)
-            last = wait_for_blocks(root, rounds)
-            after = measure_usage(processes)
+            trainer = [pid for process, pid in processes.items() if process.startswith("trainer")][-1]
+
+            def look(blocks: int) -> tuple[int, dict[str, Usage], dict[str, int]]:
+                height = wait_for_blocks(root, blocks)
+                sizes = {
+                    "log": sum(path.stat().st_size for path in root.glob("kafka/data/*.log-0/*.log")),
+                    "to a trainer": count_received(root, trainer),
+                }
+                return height, measure_usage(processes), sizes
+
+            first, before, old = look(warm_up)
+            last, after, new = look(rounds)
             updates = sum(count for height, count in read_accepted(root).items() if first < height <= last)
-    by_role = {role: 1000 * (after[role].cpu_s - before[role].cpu_s) / updates for role in before}
-    return by_role | {ALL: sum(by_role.values())}
+    cpu_ms = {role: 1000 * (after[role].cpu_s - before[role].cpu_s) / updates for role in before}
+    cpu_ms["all"] = sum(cpu_ms.values())
+    cpu_ms["all but trainers"] = cpu_ms["all"] - cpu_ms["trainer"]
+    traffic = {f"kB per round: {way}": (new[way] - old[way]) / 1000 / (last - first) for way in new}
+    return {f"CPU ms per update: {role}": value for role, value in cpu_ms.items()} | traffic
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("system", nargs="?", choices=list(SYSTEMS), default="digits")
+    parser.add_argument("--against", metavar="PYTHON", help="measure another installation of FLoBC in turn")
     parser.add_argument("--passes", type=int, default=3)
-    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--rounds", type=int, default=16, help="default: 16, with one change of the reading keys")
     parser.add_argument("--options", default="", help="more options of flobc up")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    system = f"{SYSTEM} {options.options}".split()
-    passes = [measure_update_cpu_ms(system, options.rounds) for _ in range(options.passes)]
-    medians = {role: statistics.median(each[role] for each in passes) for role in passes[0]}
-    rows = [[role, f"{cpu_ms:.1f}"] for role, cpu_ms in medians.items()]
-    print(json.dumps(medians) if options.json else "\n".join(build_table(["role", "CPU ms per update"], rows)))
+    pythons = {"this": sys.executable} | ({"other": options.against} if options.against else {})
+    measure = partial(measure_system, options.system, options.options.split(), options.rounds)
+    passes = [{side: measure(python) for side, python in pythons.items()} for _ in range(options.passes)]
+    medians = {
+        title: {side: statistics.median(each[side][title] for each in passes) for side in pythons}
+        for title in passes[0]["this"]
+    }
+    rows = [[title, *(f"{value:.2f}" for value in sides.values())] for title, sides in medians.items()]
+    print(json.dumps(medians) if options.json else "\n".join(build_table([options.system, *pythons], rows)))
 
 
 if __name__ == "__main__":

@@ -47,6 +47,7 @@ class Deployment:
     kept_blocks: int = 20_000
     ledgers: int = 1
     sync: SyncParams = PARAMS.sync
+    lists: int | None = None
 
     @property
     def late_rounds(self) -> int:
@@ -116,13 +117,13 @@ def compute_state_bytes(chain: Deployment) -> int:
 
 
 def compute_log_bytes(chain: Deployment) -> int:
-    """The log per block: 900 bytes per validator, 400 per update, 64 per vote, and what Kafka adds to each record.
+    """The log per block: 810 bytes per validator, 211 per update, 14 per vote, and what Kafka adds to each record.
 
-    This holds if each update arrives by itself. Updates that arrive together need less than half of it.
+    Updates that arrive together form a list, which adds 138 bytes and 49 per validator. A round has up to 100 lists.
     """
-    votes = chain.trainers * chain.validators
-    size_bytes = 900 * chain.validators + 400 * chain.trainers + 64 * votes
-    return size_bytes + RECORD_BYTES * (4 * chain.validators + chain.trainers)
+    lists = chain.lists or min(chain.trainers, 100)
+    size_bytes = (810 + 14 * chain.trainers + 49 * lists) * chain.validators + 211 * chain.trainers + 138 * lists
+    return size_bytes + RECORD_BYTES * (4 * chain.validators + lists - 1)
 
 
 def compute_proof_bytes(chain: Deployment) -> int:
@@ -187,8 +188,8 @@ def compute_ledger_memory(chain: Deployment) -> float:
 
 
 def compute_trainer_traffic(chain: Deployment) -> float:
-    """A trainer's traffic per round: a block, its state and a step from a ledger, and an update to Kafka."""
-    return compute_block_bytes(chain) + compute_state_bytes(chain) + 2 * chain.update_bytes
+    """A trainer's traffic per round: a header, its proof and a step from a ledger, and an update to Kafka."""
+    return compute_proof_bytes(chain) + 2 * chain.update_bytes
 
 
 def compute_validator_traffic(chain: Deployment) -> float:
@@ -203,7 +204,7 @@ def compute_validator_traffic(chain: Deployment) -> float:
 def compute_ledger_traffic(chain: Deployment) -> float:
     """A ledger's traffic per round: the log, a step from a validator and to each of its trainers, and Redis's."""
     steps = 1 + chain.trainers / chain.ledgers
-    own = compute_log_bytes(chain) + steps * (chain.update_bytes + compute_block_bytes(chain))
+    own = compute_log_bytes(chain) + steps * (chain.update_bytes + compute_proof_bytes(chain))
     return own + chain.served_state_bytes / chain.interval + compute_redis_traffic(chain) / chain.ledgers
 
 
@@ -279,11 +280,12 @@ activations and the batch size. With another scheme than `bsp`, validators also 
 
 A [load test](load-tests.md) says which role limits a round.
 
-| add | when | what it costs |
-|---|---|---|
-| validators | more of them may fail or lie (3f + 1 tolerate f), or a site's data must be heard | each checks every update, so no round gets faster; Kafka sends all updates once more |
-| `validators.scorers` | validators limit the round, and `flobc_workers_cpu_seconds_total` rises by a second per second and scorer while they work | a core and a copy of the task for each |
-| ledgers | one may fail, or their network or CPU is full, because each sends a step to each of its trainer processes | each reads the whole log |
+- **Add validators** if more of them may fail or lie (3f + 1 tolerate f), or if a site's data must be heard. Each checks
+  every update, so no round gets faster, and Kafka sends all updates once more.
+- **Raise `validators.scorers`** if validators limit the round, and `flobc_workers_cpu_seconds_total` is most of their
+  CPU time. Each scorer needs a core, and memory for its own copy of the task.
+- **Add ledgers** if one may fail, or if their network is full: each sends a step to each of its trainers' processes.
+  Every ledger reads the whole log.
 
 Scorers divide the trainers among them. They help most with large updates and with `--scoring alone`. With updates of
 40 kB, two thirds of a validator's work are in its main process, so more than two gain little. Only the first scorer

@@ -107,7 +107,7 @@ def test_blocks_take_the_room_that_the_sizing_page_says(volumes: Volumes) -> Non
     first = measure()
     system.wait_for_blocks(MEASURED_BLOCKS)
     blocks, log_bytes, redis_bytes = (new - old for old, new in zip(first, measure(), strict=True))
-    assert log_bytes / blocks == pytest.approx(compute_log_bytes(expected), rel=0.3)
+    assert log_bytes / blocks == pytest.approx(compute_log_bytes(replace(expected, lists=1)), rel=0.3)
     entry_bytes = compute_block_bytes(expected) + compute_state_bytes(expected) + ENTRY_BYTES
     assert redis_bytes / blocks == pytest.approx(entry_bytes, rel=0.3)
 

@@ -6,8 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.encoding import encode
-from tests.support.dialogue import Chain, build_joint_params
+from flobc.protocol.messages import Fault, Vote
+from tests.support.dialogue import Chain, build_batch, build_joint_params
 from tools import sizing
 from tools.sizing import Deployment
 
@@ -22,10 +24,19 @@ def test_blocks_states_and_log_have_the_predicted_size(trainers: int, validators
     chain = Chain(validators, trainers, params)
     for _ in range(ROUNDS):
         length = len(chain.log)
-        block = chain.play_round(*range(trainers))
+        headers = [chain.update(trainer) for trainer in range(trainers)]
+        for header in headers:
+            chain.vote(0, header)
+        votes = [Vote(header.update_id, 0, Fault.NONE, 1) for header in headers]
+        for who in chain.validators[1:]:
+            chain.say(build_batch(chain.state, who.public_key, (), votes), who)
+        chain.assess()
+        block = chain.commit()
     deployment = Deployment(1, trainers, validators, 1, sync=params.sync)
     assert sizing.compute_block_bytes(deployment) == pytest.approx(len(encode(block)), rel=0.15)
     assert sizing.compute_state_bytes(deployment) == pytest.approx(len(encode(chain.state.core)), rel=0.15)
+    proof = encode(block.certified_header) + encode(StateTree(chain.state.core).prove([headers[0].trainer]))
+    assert sizing.compute_proof_bytes(deployment) == pytest.approx(len(proof), rel=0.3)
     records = chain.log[length:]
     actual = sum(map(len, records)) + sizing.RECORD_BYTES * len(records)
     assert sizing.compute_log_bytes(deployment) == pytest.approx(actual, rel=0.3)
