@@ -117,13 +117,13 @@ def compute_state_bytes(chain: Deployment) -> int:
 
 
 def compute_log_bytes(chain: Deployment) -> int:
-    """The log per block: 810 bytes per validator, 211 per update, 14 per vote, and what Kafka adds to each record.
+    """The log per block: 665 bytes per validator, 211 per update, 14 per vote, and what Kafka adds to each record.
 
-    Updates that arrive together form a list, which adds 138 bytes and 49 per validator. A round has up to 100 lists.
+    Updates that arrive together form a list, which adds up to 186 bytes per validator. A round has up to 100 lists.
     """
     lists = chain.lists or min(chain.trainers, 100)
-    size_bytes = (810 + 14 * chain.trainers + 49 * lists) * chain.validators + 211 * chain.trainers + 138 * lists
-    return size_bytes + RECORD_BYTES * (4 * chain.validators + lists - 1)
+    size_bytes = (665 + 14 * chain.trainers + 186 * lists) * chain.validators + 211 * chain.trainers
+    return size_bytes + RECORD_BYTES * (3 + lists) * chain.validators
 
 
 def compute_proof_bytes(chain: Deployment) -> int:

@@ -187,8 +187,8 @@ class LearningEngine:
         self._steps = steps
         self.task = task
         self.genesis = genesis
-        self._reader = reader or PayloadReader(genesis)
-        self._updates = UpdateEngine(genesis, self._reader)
+        self.reader = reader or PayloadReader(genesis)
+        self._updates = UpdateEngine(genesis, self.reader)
         self.coding = UpdateCoding(genesis)
         self._models = models
         self._load_payload = load_payload
@@ -401,8 +401,7 @@ class LearningEngine:
         self._certified.drop(lambda key: key not in digests)
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
-        """Evict these updates, and the secrets that deleted reading keys have opened."""
-        self._reader.drop_old_sessions()
+        """Evict these updates."""
         self._checked.drop(lambda key: key in updates)
         self._faults.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)

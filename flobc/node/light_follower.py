@@ -9,10 +9,10 @@ from dataclasses import replace
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.chain_followers import Follower
-from flobc.ports.ledger_client import LedgerPeer, build_light_client
+from flobc.ports.ledger_client import MAX_KEYS, LedgerPeer, build_light_client
 from flobc.ports.scheduler import Scheduler
 from flobc.protocol.blocks import Block, Header
-from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
 from flobc.protocol.consensus.state_proofs import read_state_proof
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import Certificate
@@ -27,7 +27,7 @@ class LightFollower(Follower):
     It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
     an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
     certified by a quorum of the validators in force, and must prove the part of the state that the follower takes:
-    that of ``keys``, or of all trainers if there are none (CHAIN-47).
+    that of ``keys``, or the whole if there are none (CHAIN-47).
     ``on_block`` is called with the state after each block.
 
     Trainers use this follower. They may not write to the log, so ``publish`` passes their requests to
@@ -91,14 +91,20 @@ class LightFollower(Follower):
 
     def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
         """Verify a block and pass it to the loop. **Raises** VerificationError, TransientError."""
-        proof = self._ledger.get_state_proof(block.header.state, self._keys)
-        if proof is None:
-            raise TransientError(f"the ledger does not have the state of block {block.height} yet", RETRY_S)
-        core = read_state_proof(proof, block.header, self._keys)
+        core, unseen = self._fetch_state(block.header)
         accept(block.header, block.certificate)
-        unseen = proof.summary.num_trainers - len(core.trainers)
         state = replace(self._client.build_state(block, core), unseen_trainers=unseen)
         self._scheduler.post(lambda: self._move(state))
+
+    def _fetch_state(self, header: Header) -> tuple[CoreState, int]:
+        """Return the followed part of a header's state, and the number of trainers that it lacks."""
+        if not 0 < len(self._keys) <= MAX_KEYS:
+            if (data := self._ledger.get_state(header.state)) is not None:
+                return decode_state(data, header.state), 0
+        elif (proof := self._ledger.get_state_proof(header.state, self._keys)) is not None:
+            core = read_state_proof(proof, header, self._keys)
+            return core, proof.summary.num_trainers - len(core.trainers)
+        raise TransientError(f"the ledger does not have the state of block {header.height} yet", RETRY_S)
 
     def _move(self, state: ChainState) -> None:
         self.state = state

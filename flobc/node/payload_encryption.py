@@ -117,24 +117,25 @@ class PayloadReader:
         if known is not None and compute_check(known, context) == keys.check:
             return known
         session = self._find_session(keys.boxes, context[:_SESSION_CONTEXT_BYTES], tuple(recipients))
-        if session is None:
+        secret = None if session is None else derive_update_secret(session, context, keys.nonce)
+        if secret is None or compute_check(secret, context) != keys.check:
+            if secret is not None and recipients:
+                raise PayloadFault("bad_keys", "the update names another secret than the validators got")
             update = compute_update_id(payload.header).hex()[:12]
             raise NotFoundError(
                 f"Update {update} is encrypted, and there is no key for it; use the secrets that one of the chain's "
                 "validators has stored."
             )
-        secret = derive_update_secret(session, context, keys.nonce)
-        if compute_check(secret, context) != keys.check:
-            raise PayloadFault("bad_keys", "the update names another secret than the validators got")
         if self._stores is not None and self._stores.secrets is not None:
             self._stores.secrets.put(payload.header, secret)
         return secret
 
     def drop_old_sessions(self) -> None:
         """Forget the session secrets whose reading key was deleted (PRIV-7)."""
-        if self._stores is not None and self._sessions:
-            kept = {key.public_key for key in self._list_keys()}
-            self._sessions = {owner: item for owner, item in self._sessions.copy().items() if item.reader in kept}
+        sessions = self._sessions
+        self._sessions = {}  # all of them, if the keys cannot be read
+        kept = {key.public_key for key in self._list_keys()}
+        self._sessions = {owner: item for owner, item in sessions.items() if item.reader in kept}
 
     def _list_keys(self) -> list[Identity]:
         """Return all keys. They are loaded again each time, because a deleted key must not stay in memory."""

@@ -28,6 +28,7 @@ from flobc.node.chain_followers import Environment, LogFollower
 from flobc.ports.scorer import Scorer
 from flobc.ports.stores import ReadingStores, SealStore
 from flobc.ports.telemetry import mark
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.cohorts import is_new_key
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
@@ -66,7 +67,6 @@ from flobc.protocol.roles.duty_types import (
 )
 from flobc.protocol.roles.masking_duties import MaskingRole, build_seed_shares, on_announced, on_endorsed
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
-from flobc.protocol.sync_schemes import get_timer_ms
 
 ASSESSMENT_EVALUATIONS = 4
 """On the virtual clock, an assessment takes as long as this many evaluations: one is real, and training costs three."""
@@ -115,6 +115,9 @@ class ValidatorNode:
         self._running: Counter[str] = Counter()
         self._asked: tuple[rules.ValidatorRole | None, ChainState | None] = (None, None)
         self._round_opened_ms = self._clock.now_ms
+        self._closing = ((0, 0), 0)  # a round's height and step, and the time from which its deadline is near
+        self._pending = 0
+        self._full_list_ms = 0
         if isinstance(self._follower, LogFollower):
             self._follower.on_commit.append(lambda _: self.on_commit())
             self._follower.on_refused.append(lambda step: self.on_refused(step.record))
@@ -281,6 +284,9 @@ class ValidatorNode:
         if key in self._busy:
             return
         self._busy.add(key)
+        if duty.step == self._state.core.step:
+            margin_ms = min(self._follower.vote_delay_ms or 0, duty.duration_ms // 10)
+            self._closing = ((duty.height, duty.step), self._clock.now_ms + duty.duration_ms - margin_ms)
 
         def expire() -> None:
             self._busy.discard(key)
@@ -360,22 +366,26 @@ class ValidatorNode:
         state = self._state
         updates = role.updates
         updates.compare(state, self._key)
+        if len(state.core.pending) >= self._pending + MAX_LIST_LENGTH:
+            self._full_list_ms = self._clock.now_ms
+        self._pending = len(state.core.pending)
         will_grow = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
         if not updates.unlogged or self._follower.is_waiting(VoteBatch):
             return False, False
         delay_ms = self._follower.vote_delay_ms
         if delay_ms is None:
             return not will_grow and rules.are_votes_due(role, state), True
-        if rules.has_timer_expired(role, state):
+        round_step, closing_ms = self._closing
+        if round_step == (state.core.height + 1, state.core.step) and self._has_passed(closing_ms):
             return True, True
         turn = rules.find_turn(state, self._key)
-        if updates.unlisted and self._has_passed(next(iter(updates.unlisted.values())) + (turn + 1) * delay_ms):
-            return True, True
-        # Near the deadline, a dishonest validator could close the round while an honest one still holds its votes.
-        has_listed = len(updates.unlogged) > len(updates.unlisted)
-        if has_listed and self._has_passed(
-            self._round_opened_ms + (get_timer_ms(state.params.sync, state.round_view) or 0) // 2
-        ):
+        if updates.unlisted:
+            # After a full list, its sender may have more to send.
+            since_ms = max(next(iter(updates.unlisted.values())), self._full_list_ms if turn else 0)
+            if self._has_passed(since_ms + (turn + 1) * delay_ms):
+                return True, True
+        # If early updates stayed undecided, one dishonest validator's votes could choose the round's updates.
+        if self._has_passed(next(iter(updates.unlogged.values())) + 2 * delay_ms):
             return True, turn == 0
         return not will_grow and rules.are_votes_due(role, state, lists=turn == 0), turn == 0
 

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 MAX_PAGE = 1_000
 """The most blocks that a ledger lists at once."""
+MAX_KEYS = 1_500
+"""This many keys fit into one request for a proof."""
 MAX_STUDY_BYTES = 1 << 24
 """The largest ``study.json`` that is read. Its proposal and its consents have at most 2 MB each."""
 

@@ -321,17 +321,20 @@ class ReadingStores:
     """What a validator stores to read updates: its reading keys, and the secrets of the updates that it has read.
 
     ``secrets`` is None if the validator keeps no secrets (PRIV-8). ``payloads`` is only needed to forget updates.
+    ``drop_sessions`` makes all readers forget the session secrets that deleted keys have opened (PRIV-7).
     """
 
     keys: ReadingKeyStore
     secrets: SecretStore | None = None
     payloads: PayloadStore | None = None
+    drop_sessions: Callable[[], None] = field(default=lambda: None)
 
     def drop_keys(self, below: int) -> None:
         """Delete the reading keys with lower numbers, after all secrets were stored durably. **Raises** OSError."""
         if self.secrets is not None:
             self.secrets.flush()
         self.keys.drop(below)
+        self.drop_sessions()
 
     def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
         """Delete the secrets and payloads for whose trainer and base ``is_forgotten`` returns True.

@@ -14,7 +14,7 @@ import pytest
 from flobc.adapters.grpc import LedgerClient, Timeouts
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.ledger_client import MAX_KEYS, LedgerPeer
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state_proofs import read_state_proof
 from flobc.protocol.roles.light_client import LightClient
@@ -133,9 +133,9 @@ def test_proves_a_part_of_a_state(ledger: Ledger) -> None:
     proof = ledger.peer.get_state_proof(block.header.state, [own])
     assert proof is not None
     assert list(read_state_proof(proof, block.header, [own]).trainers) == [own]
-    many = [digest(number) for number in range(3000)]
+    many = [digest(number) for number in range(MAX_KEYS)]
     read_state_proof(ledger.peer.get_state_proof(block.header.state, many), block.header, many)
-    assert ledger.peer.list_notices(many) == []
+    assert ledger.peer.list_notices(many * 2) == []
     assert ledger.peer.get_state_proof(digest("state"), [own]) is None
 
 

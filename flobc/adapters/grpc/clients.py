@@ -25,7 +25,7 @@ from flobc.adapters.grpc.resumable_downloads import (
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.ports.ledger_client import MAX_STUDY_BYTES, TrainerNotice
+from flobc.ports.ledger_client import MAX_KEYS, MAX_STUDY_BYTES, TrainerNotice
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
@@ -158,8 +158,9 @@ def _require_passes(walk: _Walk, decisions: int) -> None:
             walk.skip(4 + 8)  # the loss of a constant answer, and the metric
 
 
-MAX_KEYS = 1_500
-"""This many keys fit into one request."""
+_SUMMARY_BYTES = 1 << 20
+_LEAF_BYTES = 1 << 14
+"""Far above the sizes in an honest proof, which is decoded before it can be checked."""
 DEFAULT_TIMEOUTS = Timeouts()
 
 
@@ -290,10 +291,12 @@ class LedgerClient:
 
     def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
         """Return what the state with this digest has about ``keys``, or None. The caller must check it (CHAIN-47)."""
-        request = ledger_pb2.GetStateProofRequest(digest=digest, keys=keys if len(keys) <= MAX_KEYS else ())
+        request = ledger_pb2.GetStateProofRequest(digest=digest, keys=keys)
 
         def attempt(stub: LedgerStub) -> StateProof:
-            data = download_object(partial(stub.GetStateProof, request), self._stream_s, MAX_CHECKPOINT_BYTES)
+            data = download_object(
+                partial(stub.GetStateProof, request), self._stream_s, _SUMMARY_BYTES + len(keys) * _LEAF_BYTES
+            )
             return decode_answer(StateProof, data)
 
         return self._servers.ask(f"a part of state {digest.hex()[:12]}", attempt)

@@ -57,19 +57,12 @@ def is_usable(cohort: Cohort, configuration: Configuration) -> bool:
     return has_trainers and len(cohort.validators) >= configuration.quorum
 
 
-def list_rekeyed(state: ChainState) -> set[bytes]:
-    """Return the members whose newest masking key is not in the open round's cohort."""
-    cohort = state.core.cohort
-    keys = state.core.masking_keys.items()
-    return set() if cohort is None else {member for member, own in keys if cohort.get_masking_key(member) != own.key}
-
-
 def needs_new_cohort(state: ChainState) -> bool:
     """Return whether the open round closes without a step, because only the next cohort can make one (MASK-4)."""
     core = state.core
-    if core.cohort is None:
+    if (cohort := core.cohort) is None:
         return False
-    new = list_rekeyed(state)
+    new = {member for member, entry in core.masking_keys.items() if cohort.get_masking_key(member) != entry.key}
     decided = state.round_view.decided_trainers
     # An absent trainer may have to wait for some blocks before it returns. So each sign of its life counts.
     alive = new.union(decided)

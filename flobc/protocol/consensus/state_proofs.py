@@ -29,7 +29,8 @@ _FIRST_KEY = bytes(32)
 class StateLeaf:
     """What the state has about the key of a trainer or of an invitation. The last leaf has no ``next_key``.
 
-    ``drawn`` has the bases for which the trainer is in the sample. The other fields are as in ``CoreState``.
+    ``drawn`` has the bases for which the trainer is in the sample. The other fields are as in ``CoreState``, but
+    ``known`` and ``pending`` have only the updates from its newest base.
     """
 
     key: Key
@@ -82,6 +83,7 @@ class StateTree:
             pending={},
             known={},
             invitations={},
+            norm_bounds={},
             forgets={},
             removed={},
             samples=dict.fromkeys(core.samples, ()),
@@ -89,8 +91,8 @@ class StateTree:
         self.summary = StateSummary(common, len(core.trainers), len(self._leaves), self._tree.root)
 
     def prove(self, keys: Collection[bytes]) -> StateProof:
-        """Return the proof of what the state has about these keys of 32 bytes, or about all if there are none."""
-        indices = sorted({bisect.bisect_right(self._keys, key) - 1 for key in keys or self._keys})
+        """Return the proof of what the state has about these keys of 32 bytes."""
+        indices = sorted({bisect.bisect_right(self._keys, key) - 1 for key in keys})
         leaves = (ProvenLeaf(self._leaves[at], InclusionProof(at, self._tree.prove(at))) for at in indices)
         return StateProof(self.summary, tuple(leaves))
 
@@ -101,26 +103,28 @@ def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
         for key in sample:
             drawn[key].append(base)
     known: dict[bytes, dict[bytes, KnownHeader]] = defaultdict(dict)
+    newest: dict[bytes, int] = defaultdict(int)
+    for header in core.known.values():
+        newest[header.trainer] = max(newest[header.trainer], header.base_height)
     for identity, header in core.known.items():
-        known[header.trainer][identity] = header
+        if header.base_height == newest[header.trainer]:
+            known[header.trainer][identity] = header
     pending: dict[bytes, list[PendingUpdate]] = defaultdict(list)
     for _, item in sorted(core.pending.items()):
-        pending[item.header.trainer].append(item)
+        if item.header.base_height == newest[item.header.trainer]:
+            pending[item.header.trainer].append(item)
     for key, next_key in zip(keys, (*keys[1:], None), strict=True):
         standing = (core.trainers.get(key), core.removed.get(key), core.invitations.get(key))
         yield StateLeaf(key, next_key, *standing, tuple(drawn[key]), known[key], tuple(pending[key]))
 
 
 def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes]) -> CoreState:
-    """Return the part of a header's state that a proof shows. It has no trust, and no requests to forget.
+    """Return the part of a header's state that a proof shows. It has no trust, norm bounds or requests to forget.
 
-    **Raises** RemoteProtocolError unless it shows all that the state has about ``keys``, or about all if there are
-    none.
+    **Raises** RemoteProtocolError unless it shows all that the state has about ``keys``.
     """
     leaves = _check_leaves(proof, header)
     starts = [leaf.key for leaf in leaves]
-    if not keys and len(leaves) != proof.summary.num_leaves:
-        raise RemoteProtocolError("CHAIN-47", f"all {proof.summary.num_leaves} leaves", str(len(leaves)))
     for key in keys:
         at = bisect.bisect_right(starts, key) - 1
         if at < 0 or ((end := leaves[at].next_key) is not None and end <= key):

@@ -39,8 +39,8 @@ class UpdateQueue:
     - ``headers``: all of them, in the order of their arrival.
     - ``unscored``: those that wait for a scoring job.
     - ``votes``: the validator's votes.
-    - ``unlogged``: the votes that the log lacks and can still count, as of the last ``compare``.
-    - ``unlisted``: of these, the updates that the log lacks too, with the time of their vote in ms. Oldest first.
+    - ``unlogged``: the times in ms of the votes that the log lacks and can still count, oldest first; see ``compare``.
+    - ``unlisted``: the same, for the updates that the log lacks too.
     """
 
     def __init__(self) -> None:
@@ -116,6 +116,8 @@ class UpdateQueue:
     def completes_round(self, state: ChainState) -> bool:
         """Return whether the open round would close if all pending and all ``unlisted`` updates were decided."""
         sync = state.params.sync
+        if len(state.core.pending) + len(self.unlisted) < sync.min_updates:
+            return False
         listed = state.listed_view
         target = get_target(sync, listed)
         most = len(listed.decided_trainers) + len(self._unlisted_trainers)

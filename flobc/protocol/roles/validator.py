@@ -22,7 +22,6 @@ from itertools import islice, zip_longest
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_VOTES, pack_votes
-from flobc.protocol.consensus.cohorts import list_rekeyed
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_current
@@ -324,19 +323,13 @@ def find_turn(state: ChainState, key: bytes) -> int:
     return list(dict.fromkeys((*sealers[first:], *sealers[:first], *voters, key))).index(key)
 
 
-def has_timer_expired(role: ValidatorRole, state: ChainState) -> bool:
-    """Return whether the validator's timer for the current step of the open round has expired."""
-    return (state.core.height + 1, state.core.step) in role.expired
-
-
 def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True) -> bool:
     """Return whether the open round can depend on votes that the log lacks (ROUND-21).
 
-    Until then, votes can wait, so that a validator signs one batch for many. They are due after a deadline or a new
-    masking key, and if the round would close with the updates in the log. A validator that ``lists`` updates also
-    counts its own.
+    Until then, votes can wait a little, so that a validator signs one batch for many. They are due after a deadline,
+    and if the round would close with the updates in the log. A validator that ``lists`` updates also counts its own.
     """
-    if state.core.step > 0 or has_timer_expired(role, state) or state.lacks_only_votes or list_rekeyed(state):
+    if state.core.step > 0 or (state.core.height + 1, state.core.step) in role.expired or state.lacks_only_votes:
         return True
     role.updates.compare(state, role.key)
     return lists and role.updates.completes_round(state)

@@ -237,6 +237,11 @@ class ScoringProcesses:
             for settled in self._settled:
                 settled.append(frozenset(updates))
 
+    def drop_sessions(self) -> None:
+        """Wait until each worker has forgotten the session secrets of deleted reading keys, or has ended (PRIV-7)."""
+        with suppress(TransientError):
+            self._call_each(_drop_sessions, dict.fromkeys(range(len(self._workers)), ()))
+
     def list_workers(self) -> list[int]:
         """Return the process ids of the workers."""
         with self._lock:
@@ -381,6 +386,10 @@ def _explain() -> str:
 
 def _score(duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
     return _worker.scorer.score(duties, elapsed_ms)
+
+
+def _drop_sessions() -> None:
+    _worker.engine.reader.drop_old_sessions()
 
 
 def _list_summands(wanted: _Round) -> list[Summand]:

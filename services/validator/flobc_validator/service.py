@@ -19,7 +19,7 @@ import logging
 import random
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
@@ -124,7 +124,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
                 best_path=settings.data / "best" if chain.study else None,
                 keep_payloads=settings.keep_payloads,
                 rounds=settings.rounds,
-                reading=reading,
+                reading=reading and replace(reading, drop_sessions=scorer.drop_sessions),
             )
             service = ValidatorService(parts, loop)
             service.on_membership = build_membership_monitor(health_issues, name, identity.public_key, chain)

@@ -15,6 +15,7 @@ from flobc.node.seeds import Durations
 from flobc.node.validator import ValidatorNode
 from flobc.ports.scorer import Scorer
 from flobc.ports.topics import Entry
+from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.messages import BaseReport, Vote, VoteBatch, decode_record, encode_record, sign
 from flobc.protocol.roles.duty_types import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.validator import build_score_vote
@@ -93,7 +94,9 @@ def test_the_limit_of_a_service_grows_with_the_period() -> None:
 
 
 class Round:
-    """Validators that read each record 10 ms after it was written. The first ``dishonest`` ones run no node."""
+    """Validators that read each record soon after it was written. The first ``dishonest`` ones run no node."""
+
+    latency_ms = 10
 
     def __init__(self, chain: Chain, dishonest: int = 0) -> None:
         self.chain = chain
@@ -113,15 +116,17 @@ class Round:
         entry = Entry(0, len(self.log), value)
         self.log.append(value)
         for follower in self.followers:
-            self.clock.call_later(10, partial(follower.take, [entry]))
+            self.clock.call_later(self.latency_ms, partial(follower.take, [entry]))
         return Future()
 
-    def deliver(self, gap_ms: int, gets: Callable[[int, int], bool] = lambda _node, _trainer: True) -> None:
+    def deliver(
+        self, gap_ms: int, gets: Callable[[int, int], bool] = lambda _node, _trainer: True, after_ms: int = 0
+    ) -> None:
         for trainer in range(len(self.chain.trainers)):
             update = self.chain.update(trainer)
             for index, node in enumerate(self.nodes):
                 if gets(index, trainer):
-                    self.clock.call_later(gap_ms * trainer + index, partial(node.on_payloads, [update]))
+                    self.clock.call_later(after_ms + gap_ms * trainer + index, partial(node.on_payloads, [update]))
 
     def list_falsely(self, *trainers: int) -> None:
         liar = self.chain.validators[0]
@@ -149,7 +154,7 @@ class Round:
         return [record for record in map(decode_record, self.log) if isinstance(record, VoteBatch)]
 
 
-@pytest.mark.parametrize("gap_ms", [0, 30, 700])
+@pytest.mark.parametrize("gap_ms", [0, 30])
 def test_the_log_has_each_update_once_and_all_but_one_validator_sign_once(gap_ms: int) -> None:
     played = Round(Chain(validators=7, trainers=30, params=build_params("bsp")))
     played.deliver(gap_ms)
@@ -185,12 +190,27 @@ def test_a_round_closes_in_time_although_each_validator_lacks_another_update() -
     assert played.run(until_ms=1_200) == 4
 
 
+def test_early_updates_get_all_votes_and_a_liar_cannot_choose_later_ones_instead() -> None:
+    played = Round(Chain(trainers=5, params=build_params("bap")), dishonest=1)
+    played.deliver(1, lambda _, trainer: trainer < 2)
+    played.deliver(1, lambda _, trainer: trainer >= 2, after_ms=20_000)
+    played.clock.call_later(20_000, partial(played.list_falsely, 2, 3, 4))
+    assert played.run() == 5
+
+
 def test_no_vote_is_held_when_the_deadline_comes() -> None:
     """Otherwise a liar's Timeout could end the round between those of the honest validators."""
-    played = Round(Chain(params=build_params("bsp")))
-    played.deliver(1, lambda _, trainer: trainer < 2)
-    assert played.run(until_ms=31_000) == 0
-    assert [len(item.votes) for item in played.followers[0].state.core.pending.values()] == [4, 4]
+    played = Round(Chain(params=build_params("bsp")), dishonest=1)
+    played.deliver(1, lambda _, trainer: trainer < 2, after_ms=59_300)
+    assert played.run(until_ms=59_900) == 0
+    assert [len(item.votes) for item in played.followers[0].state.core.pending.values()] == [3, 3]
+
+
+def test_updates_that_need_several_lists_are_listed_once() -> None:
+    played = Round(Chain(validators=2, trainers=3 * MAX_LIST_LENGTH, params=build_params("bsp")))
+    played.latency_ms = 700
+    played.deliver(0)
+    assert played.run() == sum(len(batch.headers) for batch in played.list_batches()) == 3 * MAX_LIST_LENGTH
 
 
 def test_work_and_log_grow_no_faster_than_the_number_of_trainers() -> None:

@@ -88,7 +88,7 @@ class Trainer:
     def __init__(self, ledger: MemoryLedgerPeer) -> None:
         self.ledger = ledger
         self.scheduler = HandScheduler()
-        self.follower = LightFollower(CHAIN.genesis, ledger, self.scheduler)
+        self.follower = LightFollower(CHAIN.genesis, ledger, self.scheduler, CHAIN.genesis.trainers)
         self.told: list[ChainState] = []
         self.follower.on_block = self.told.append
 
@@ -109,7 +109,9 @@ class Trainer:
             dataclasses.replace(block, body=EMPTY_BODY) for block in CHAIN.blocks[since - 1 :]
         ]
         whole = [decode(CoreState, data) for data in STATES[since - 1 :]]
-        assert [state.core for state in self.told] == [dataclasses.replace(core, trust=TrustState()) for core in whole]
+        assert [state.core for state in self.told] == [
+            dataclasses.replace(core, trust=TrustState(), norm_bounds={}) for core in whole
+        ]
 
 
 def raising(error: Exception) -> Callable[[object], None]:

@@ -175,5 +175,7 @@ def test_invalid_keys_are_found_with_and_without_a_known_session(knows_session: 
     for forged in (*changed, keys[:40], b"", encrypt(RECIPIENTS[:3], base=4).chunks[0]):
         with pytest.raises(PayloadFault):
             reader.read(replace(good, chunks=(forged, *chunks)), RECIPIENTS[:3])
+    with pytest.raises(NotFoundError):  # an export skips it
+        reader.find_secret(replace(good, chunks=(changed[0], *chunks)))
     with pytest.raises(PayloadFault):
         reader.read(good, RECIPIENTS)

@@ -61,13 +61,6 @@ def test_invalid_proofs_that_hide_or_change_an_entry(chain):
             read_state_proof(forged, chain.state.head.header, [keys[4]])
 
 
-def test_invalid_proof_of_all_trainers_that_repeats_one_in_place_of_another(chain):
-    whole = StateTree(chain.state.core).prove(())
-    assert read_state_proof(whole, chain.state.head.header, ()).trainers == chain.state.core.trainers
-    with pytest.raises(RemoteProtocolError, match="CHAIN-47"):
-        read_state_proof(replace(whole, leaves=(*whole.leaves[:-1], whole.leaves[0])), chain.state.head.header, ())
-
-
 def test_ten_times_the_trainers_add_a_few_hashes_to_a_proof():
     def measure(trainers):
         chain = Chain(validators=1, trainers=trainers, params=build_params("ssp"))
