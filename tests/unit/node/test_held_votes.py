@@ -208,7 +208,7 @@ def test_no_vote_is_held_when_the_deadline_comes() -> None:
 
 def test_updates_that_need_several_lists_are_listed_once() -> None:
     played = Round(Chain(validators=2, trainers=3 * MAX_LIST_LENGTH, params=build_params("bsp")))
-    played.latency_ms = 700
+    played.latency_ms = 400
     played.deliver(0)
     assert played.run() == sum(len(batch.headers) for batch in played.list_batches()) == 3 * MAX_LIST_LENGTH
 

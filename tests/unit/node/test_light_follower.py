@@ -108,10 +108,10 @@ class Trainer:
         assert [state.head for state in self.told] == [
             dataclasses.replace(block, body=EMPTY_BODY) for block in CHAIN.blocks[since - 1 :]
         ]
-        whole = [decode(CoreState, data) for data in STATES[since - 1 :]]
-        assert [state.core for state in self.told] == [
-            dataclasses.replace(core, trust=TrustState(), norm_bounds={}) for core in whole
-        ]
+        for state, data in zip(self.told, STATES[since - 1 :], strict=True):
+            core = decode(CoreState, data)
+            newest = {key: known for key, known in core.known.items() if known.base_height == core.height - 1}
+            assert state.core == dataclasses.replace(core, trust=TrustState(), norm_bounds={}, known=newest)
 
 
 def raising(error: Exception) -> Callable[[object], None]:
