@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flobc.protocol.consensus.presence import is_finished
+from flobc.protocol.consensus.presence import are_too_few_left, is_finished
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Presence, get_record_type, read_record, verify_message
 
@@ -27,4 +27,4 @@ def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> 
         for key, record in newest.items()
         if key in genesis.trainers
     )
-    return finished > 0 and len(genesis.trainers) - finished < genesis.params.sync.min_updates
+    return are_too_few_left(genesis.params, len(genesis.trainers), finished)

@@ -91,7 +91,7 @@ def require_startable(root: Path) -> None:
 
 
 def _require_named_states(root: Path) -> None:
-    """A user's task may keep a trainer's state with pickle, as Lightning does, and so run what the file says."""
+    """A user's task may keep a trainer's state with pickle, and so run what the file says."""
     folders = (root / "local", *root.glob("nodes/*/local"))
     allowed = os.environ.get(STATES_VARIABLE)
     if any(any(folder.glob("*")) for folder in folders) and not (allowed and Path(allowed).resolve() == root.resolve()):

@@ -106,7 +106,7 @@ def execute(
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
-        closing = report_results(result, root, compare_alone) if result.site_tests else []
+        closing = report_results(result, root, compare_alone) if result.site_tests and not result.script_tests else []
         print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
         for sentence in closing:
             console.say(sentence)
@@ -129,6 +129,9 @@ def print_settings(given: Given, root: Path | None, console: Console) -> None:
 
 def train_alone(result: RunResult, console: Console) -> list[Row]:
     """Return the results of each site alone, or warn that the data has no sites."""
+    if result.script_tests:
+        console.warn("--compare-alone has no effect on a script; run it with python on each site's data instead.")
+        return []
     if result.site_tests:
         console.say(f"Training {show_count(len(result.site_tests), 'site')} alone ...")
     if not result.sites_alone:

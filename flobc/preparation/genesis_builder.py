@@ -19,12 +19,11 @@ from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import get_chain_metric
 from flobc.learning.task_api.capabilities import (
     DataDependentTask,
-    LoopDeclaringTask,
     ProcessTask,
     RehearsingTask,
     has_capability,
 )
-from flobc.learning.task_api.model_constants import describe_disagreement, list_model_constants
+from flobc.learning.task_api.model_constants import describe_disagreement, describe_other_clock, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec, list_without_constants
@@ -178,15 +177,7 @@ def build_genesis(
     if settings.params.privacy.noise:
         require_gradients(task)
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
-    rate = settings.training.learning_rate
     settings = fit_to_model(settings, task, spec)
-    if settings.training.learning_rate != rate and has_capability(task, LoopDeclaringTask) and task.has_own_loop:
-        logger.warning(
-            "The chain has the learning rate %g of the model's own optimizer, not the task's %g; to choose another, "
-            "change that optimizer.",
-            settings.training.learning_rate,
-            rate,
-        )
     agreed = agreements or Agreements({}, ())
     params = set_known_to_differ(set_sizes(settings.params, agreed.sizes), agreed.known_to_differ)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
@@ -292,6 +283,8 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     is_script = has_capability(task, ProcessTask)
     if sentence := describe_disagreement(f"Here, {task.name}", dict(info.constants), agreed, is_script=is_script):
         raise UsageError(sentence)
+    if sentence := describe_other_clock(task.name, dict(info.constants), agreed):
+        logger.warning("%s", sentence)
     ours = list_without_constants(build_model_spec(info, genesis.model.chunk_size))
     theirs = list_without_constants(genesis.model)
     if ours == theirs:

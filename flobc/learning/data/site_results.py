@@ -58,6 +58,15 @@ def measure_sites(
     ]
 
 
+def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:
+    """Return the rows of :func:`measure_sites` for a script, whose examples stand for its sites. **Shapes**: (D,)."""
+    sites = (nodes[index : index + 1] for index in range(len(nodes)))
+    return [
+        {"site": f"trainer {index}", "examples": task.evaluate(vector, site).examples, **measure(task, vector, site)}
+        for index, site in enumerate(sites)
+    ]
+
+
 def segment_samples(
     task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None
 ) -> dict[str, npt.NDArray[np.uint8]]:

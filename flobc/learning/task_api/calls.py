@@ -14,7 +14,6 @@ from flobc.learning.task_api.capabilities import (
     JudgingTask,
     MeasuringTask,
     ProcessTask,
-    StateDeclaringTask,
     StatefulTask,
     has_capability,
 )
@@ -38,7 +37,7 @@ def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
 
 def keeps_state(task: Task) -> TypeGuard[StatefulTask]:
     """Return whether the trainers of ``task`` keep a state, and so call ``train_with_state``."""
-    return has_capability(task, StatefulTask) and (not has_capability(task, StateDeclaringTask) or task.keeps_state)
+    return has_capability(task, StatefulTask)
 
 
 def prefers_many(task: Task, examples: Examples) -> bool:

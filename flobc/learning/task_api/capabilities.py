@@ -102,6 +102,9 @@ class ProcessTask(Protocol):
     def assign_all_nodes(self) -> None:
         """Say that this process runs all nodes. Otherwise ``initial_vector`` must not depend on a site's data."""
 
+    def count_training(self) -> int:
+        """Return the number of training examples of the assigned node's site."""
+
     def has_finished(self, shard: Examples) -> bool:
         """Return whether a trainer's loop has ended. Its ``train`` then raises NotFoundError. This must not wait."""
 
@@ -186,14 +189,6 @@ class StatefulTask(Protocol):
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
         """Train like ``train``, and also return the new state. At first, ``state`` is empty."""
-
-
-class StateDeclaringTask(Protocol):
-    """A task that has ``train_with_state``, but needs it only for some models."""
-
-    @property
-    def keeps_state(self) -> bool:
-        """Whether trainers keep a state. If not, they call ``train``, and several may share a pass."""
 
 
 class RoundTestingTask(Protocol):

@@ -15,6 +15,11 @@ from flobc.learning.task_api.model_files import CONSTANT_PREFIX
 from flobc.protocol.genesis import ModelSpec
 
 VOCABULARY = "tokenizer vocabulary"
+LOOP_LENGTH = "loop length"
+SAME_CLOCK = (
+    "give every site's loop and schedule the same number of steps, for example with max_steps or with "
+    "RandomSampler(data, num_samples=N) (`flobc docs scripts one-clock`)"
+)
 _CLASS = "class "
 _MAX_NAMED = 1000
 """More classes than ImageNet has share one digest, which keeps the genesis small."""
@@ -60,7 +65,7 @@ def describe_disagreement(
     """Return what a party has other than agreed, with the cure, or None. It may lack a class, but not add one."""
     has_classes = any(name.startswith(_CLASS) for name in agreed)
     compared = (name for name in own if name in agreed or (has_classes and name.startswith(_CLASS)))
-    names = [name for name in compared if own[name] != agreed.get(name)]
+    names = [name for name in compared if own[name] != agreed.get(name) and name != LOOP_LENGTH]
     if not names:
         return None
     if names[0].startswith(_CLASS):
@@ -77,3 +82,13 @@ def describe_disagreement(
             "fixed seed, and keep a site's own values outside the model (`flobc docs scripts sites-must-agree`)"
         )
     return f"{party} has other values in {', '.join(names[:4])} than the chain's model; {cure}."
+
+
+def describe_other_clock(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
+    """Return a warning if a script's loop or epoch has another number of steps than for the chain's maker, or None."""
+    if LOOP_LENGTH not in own.keys() & agreed.keys() or own[LOOP_LENGTH] == agreed[LOOP_LENGTH]:
+        return None
+    return (
+        f"The loop or the epochs of {script} differ in length between sites. If it counts epochs, their learning rates "
+        f"drift apart, and the first to finish may end a study; {SAME_CLOCK}."
+    )

@@ -90,10 +90,8 @@ class ModelInfo:
         tensors: The tensors, in the order in which they lie in the vector.
         embeddings: The names of trained tensors with a row for each word or id. A new chain warns that its models
             reveal which of these occur (`flobc docs leakage`).
-        learning_rate: The rate of an optimizer that is part of the model, as in Lightning, or one that suits this
-            model. A new chain takes it instead of that of the task's ``default_settings``.
+        learning_rate: A rate that suits this model. A new chain takes it instead of the task's default.
         files: The name and digest of each file of an exported folder that the chain certifies, such as a tokenizer.
-        has_own_optimizer: Whether the model or its library brings the optimizer. A new chain then states ``own``.
         constants: The name and a digest of 32 bytes of each further value that all parties must share.
 
     Examples:
@@ -107,7 +105,6 @@ class ModelInfo:
     embeddings: tuple[str, ...] = ()
     learning_rate: float | None = None
     files: tuple[tuple[str, bytes], ...] = ()
-    has_own_optimizer: bool = False
     constants: tuple[tuple[str, bytes], ...] = ()
 
     @cached_property

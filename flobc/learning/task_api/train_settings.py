@@ -32,7 +32,7 @@ class TrainSettings:
 
     Args:
         optimizer: ``sgd``, ``adam`` or ``adamw``. It starts over in each round. ``own`` states that the task's
-            code chooses optimizer, rate and schedule, as a script or a ``LightningModule`` does.
+            code chooses optimizer, rate and schedule, as a script does.
         learning_rate: The local learning rate, above 0.
         momentum: The momentum of ``sgd``.
         batch_size: Examples per step.

@@ -9,7 +9,7 @@ from typing import Any
 from flobc.errors import UsageError
 from flobc.learning.task_api.capabilities import LoopDeclaringTask, SuggestingTask, has_capability
 from flobc.learning.task_api.task import ModelInfo, Task
-from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, TrainSettings, list_train_settings
+from flobc.learning.task_api.train_settings import TrainSettings, list_train_settings
 from flobc.text.warning_once import warn_once
 
 _SCHEDULE = ("warmup_rounds", "schedule", "schedule_rounds")
@@ -62,8 +62,7 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
 
 def list_model_settings(info: ModelInfo) -> dict[str, Any]:
     """Return the settings that a model brings. They replace those of its task."""
-    brought = {"learning_rate": info.learning_rate, "optimizer": info.has_own_optimizer and OWN_OPTIMIZER}
-    return {name: value for name, value in brought.items() if value}
+    return {"learning_rate": info.learning_rate} if info.learning_rate else {}
 
 
 def _list_own(task: Task) -> dict[str, object]:

@@ -42,13 +42,18 @@ def is_finished(params: ChainParams, status: Status) -> bool:
     return status is Status.BUDGET_SPENT and not params.privacy.noise
 
 
+def are_too_few_left(params: ChainParams, trainers: int, finished: int) -> bool:
+    """Return whether a chain ends once this many of its trainers have finished (SYNC-27)."""
+    return finished > 0 and trainers - finished < params.sync.min_updates
+
+
 def is_over(state: ChainState) -> bool:
     """Return whether so many trainers have finished that the open round cannot get enough updates (SYNC-27)."""
     trainers = state.core.trainers
     finished = {key for key, entry in trainers.items() if is_finished(state.params, entry.status)}
     finished -= {item.header.trainer for item in state.core.pending.values()}
     is_open = state.closed is None and state.scoring is None
-    return is_open and bool(finished) and len(trainers) - len(finished) < state.params.sync.min_updates
+    return is_open and are_too_few_left(state.params, len(trainers), len(finished))
 
 
 def is_current(state: ChainState, record: Presence) -> bool:

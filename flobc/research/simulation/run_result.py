@@ -82,6 +82,7 @@ class RunResult:
         probes: Validation examples without and with each of the task's triggers.
         best: The certified headers that name the best model, or None if the validators measured none.
         site_nodes: The name and the keys of each site, if the trainers are sites.
+        script_tests: The ``site_tests`` of a script, which only its running processes can measure.
     """
 
     state: ChainState
@@ -98,6 +99,7 @@ class RunResult:
     probes: Sequence[Probe] = ()
     best: BestModel | None = None
     site_nodes: tuple[SiteNodes, ...] = ()
+    script_tests: Sequence[Row] = ()
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -243,8 +245,10 @@ class RunResult:
         """The last model's results on each site's test examples: rows with ``site``, ``examples``, loss and metrics.
 
         A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
-        examples do not define it, such as the AUC of a single class.
+        examples do not define it, such as the AUC of a single class. A script's sites measure their validation data.
         """
+        if self.script_tests:
+            return list(self.script_tests)
         metrics = self.tests[max(self.tests)].values
         return measure_sites(self.prepared.task, self.vector, self.test_set, self.test_groups, metrics)
 

@@ -7,6 +7,7 @@ import logging
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -41,9 +42,10 @@ from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import UsageError
+from flobc.learning.data.site_results import measure_scripts
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.task_api.calls import assign_all_nodes, closing_task
-from flobc.learning.task_api.capabilities import SerialTask, has_capability
+from flobc.learning.task_api.capabilities import ProcessTask, SerialTask, has_capability
 from flobc.learning.task_api.task import DatasetExamples, Task
 from flobc.learning.task_api.triggers import build_probes
 from flobc.learning.tasks import get_task
@@ -164,7 +166,7 @@ def run_chain(
         if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
             save_settings(root, end_at(fit_training(settings, task), simulation.state.height))
         results["head"] = simulation.state.head_digest.hex()
-        return RunResult(
+        result = RunResult(
             state=simulation.state,
             blocks=tuple(filter(None, map(stores.blocks.get, range(1, simulation.state.height + 1)))),
             tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.collector.tests}.items())),
@@ -180,6 +182,11 @@ def run_chain(
             best=simulation.best,
             site_nodes=sites,
         )
+        return _add_script_tests(result) if has_capability(task, ProcessTask) else result
+
+
+def _add_script_tests(result: RunResult) -> RunResult:
+    return replace(result, script_tests=measure_scripts(result.prepared.task, result.vector, result.test_set))
 
 
 def _record_task(root: Path, prepared: PreparedChain, shards: Shards, *, is_named: bool) -> None:

@@ -186,7 +186,7 @@ def _release_performance(figures: SiteFigures, described: SiteFigures) -> Perfor
     flow = described.flow
     min_patients = described.min_patients
     measured = figures.performance
-    patients = flow.test if figures.rows == "test" else flow.patients
+    patients = flow.count_measured(figures.rows)
     if measured is None and not figures.withheld:
         return ""
     if not patients or _is_few((flow.patients or 0) - patients, min_patients):

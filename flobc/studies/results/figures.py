@@ -28,7 +28,8 @@ LARGEST = 1e40
 EXCLUSIONS = "(exclusions)"
 """The name of the part of a report with the numbers of excluded patients."""
 
-Rows = Literal["test", "all"]
+Rows = Literal["test", "all", "validation"]
+"""What a site has measured. Only a script, which has no test set, measures its validation rows."""
 OutcomeKind = Literal["binary", "classes", "number", "survival", "other"]
 MetricName = Literal[
     "auc", "accuracy", "r2", "c_index", "own", "mae", "brier", "slope", "observed_expected", "mean_error"
@@ -101,6 +102,10 @@ class Flow(_Fields):
     without_outcome: Count | None = 0
     has_repeated_rows: bool = False
     has_shared_patients: bool = False
+
+    def count_measured(self, rows: Rows) -> int | None:
+        """Return the patients in these rows, or None if their number is hidden."""
+        return {"test": self.test, "all": self.patients, "validation": self.validation}[rows]
 
 
 class Cell(_Fields):
@@ -228,7 +233,7 @@ class SiteFigures(_Fields):
             rest = patients - sum(filter(None, counts))
             _require(patients > 0 and (rest > 0 if None in counts else rest == 0), "cells must add up to the patients")
         _require(not self.expected_events or 0 <= self.expected_events.value <= patients, "expected events must fit")
-        measured = flow.test if self.rows == "test" else flow.patients
+        measured = flow.count_measured(self.rows)
         _require(self.performance is None or self.performance.patients == measured, "the flow must fit the metrics")
         return self
 

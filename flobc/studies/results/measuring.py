@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
@@ -12,13 +13,15 @@ import numpy as np
 
 from flobc.errors import DataError
 from flobc.learning.data.chats import CHATS
+from flobc.learning.data.disclosure import count_needed_for_mean
 from flobc.learning.data.loader import TableRows, build_data_options, load_own
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.data.task_uri import TaskUri, has_time, list_classes, resolve
-from flobc.learning.task_api.calls import get_chain_metric
+from flobc.learning.task_api.calls import evaluate_with_metric, get_chain_metric
 from flobc.learning.task_api.capabilities import Outcomes, PredictingTask, has_capability
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector, concatenate
+from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.genesis import ModelSpec
 from flobc.studies.results.cohort import (
     Cohort,
@@ -36,6 +39,8 @@ from flobc.studies.results.discrete_inputs import DiscreteInputs
 from flobc.studies.results.figures import (
     Characteristic,
     Estimate,
+    Flow,
+    Metric,
     Performance,
     Rows,
     SiteFigures,
@@ -100,6 +105,34 @@ def measure_site(
     if alone is not None and vector is not None and rows == "test" and len(train) and len(test):
         own = train_alone(task, alone.first, train, validation, alone.rounds)
     return data.measure(task, vector, rows, min_patients, own)
+
+
+def measure_script(
+    task: Task, validation: Examples, vector: Vector, *, metric: ChainMetric | None, trained: int, min_patients: int
+) -> SiteFigures:
+    """Return the chain's ``metric``, or else the loss, that a validator's script gives the model (RESULTS-20).
+
+    ``trained`` counts the examples of the site's trainer. **Shapes**: (D,). **Raises** DataError if the script fails.
+    """
+    from flobc.studies.results.performance import LOSS  # noqa: PLC0415 - scipy loads slowly
+
+    metric = metric or LOSS
+    evaluation, value = evaluate_with_metric(task, vector, validation, metric.name)
+    count = evaluation.examples
+    flow = Flow(patients=trained + count, train=trained, validation=count, test=0)
+    report = partial(SiteFigures, rows="validation", min_patients=min_patients, flow=flow)
+    if count < count_needed_for_mean(min_patients):
+        return report(withheld="few_patients")
+    if not math.isfinite(value):
+        return report(withheld="undefined")
+    performance = Performance(
+        kind="other",
+        patients=count,
+        metrics={"own": Metric(model=Estimate(value=value, error=0, degrees=count))},
+        own_name=shorten_name(metric.name),
+        is_higher_better=metric.higher_is_better,
+    )
+    return report(performance=performance)
 
 
 def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:

@@ -11,6 +11,7 @@ from flobc.chain.readers import ChainReader
 from flobc.learning.data.table_encoding import TableEncoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_budget, decode_train_settings
+from flobc.learning.user_code.task_names import SCRIPT
 from flobc.protocol.blocks import Reason
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis
@@ -174,6 +175,8 @@ def describe_training(
 def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
     """Return how the data was divided into training, validation and test sets."""
     kind, _, rest = genesis.task.partition(":")
+    if kind == SCRIPT:
+        return ["The script divided the examples into training and validation sets."]
     if kind != PREFIX:
         return ["The task divided the examples into training, validation and test sets."]
     task = parse_data_name(rest)

@@ -231,6 +231,7 @@ class PerformanceSummary:
         owns = Counter((each.own_name, each.is_higher_better) for each in self.measured if "own" in each.metrics)
         self._own_name, self._is_own_higher_better = owns.most_common(1)[0][0] if owns else ("", None)
         self.constant = "shuffled outcomes" if self.kind == "other" else "the constant answer"
+        self.is_of_script = {site.figures.rows for site in results.sites if site.figures} == {"validation"}
         self.strata = self._list_strata()
 
     def get_title(self, metric: MetricName) -> str:
@@ -296,6 +297,9 @@ class PerformanceSummary:
             "repeat this with --group-by.": [
                 site.name for site, figures in measured if figures.rows == "test" and figures.flow.has_shared_patients
             ],
+            "At {}, the script measured the examples that also chose the model, so the metrics may be too good.": [
+                site.name for site, figures in measured if figures.rows == "validation"
+            ],
             "At {}, extreme outcomes or predictions were winsorised to protect single patients, so the real errors "
             "may be larger, and there is no verdict on calibration.": [
                 site.name for site, each in measured if each.performance and each.performance.is_winsorised
@@ -352,8 +356,9 @@ class PerformanceSummary:
         line = stratum.pooled
         estimate = line.estimate(self.main)
         assert estimate is not None  # Performance requires the main metric
+        unit = "validation examples" if self.is_of_script else "test patients"
         figure = (
-            f"{self.get_title(self.main)} was {show_interval(estimate, '95 % CI ')} in {line.patients:,} test patients "
+            f"{self.get_title(self.main)} was {show_interval(estimate, '95 % CI ')} in {line.patients:,} {unit} "
             f"at {show_count(len(line.measured), 'site')} {stratum.clause}"
         )
         compared = len(line.narrow(self.main, "minus_constant").measured)

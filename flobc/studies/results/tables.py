@@ -130,7 +130,7 @@ def _name_total(sites: Sequence[SiteResult]) -> str:
 
 def _build_flow(results: Results) -> ResultTable:
     described = _list_described(results.sites)
-    steps = list(_FLOW)[: None if any(each.rows == "test" for each in described) else 3]
+    steps = list(_FLOW)[: None if any(each.rows != "all" for each in described) else 3]
     rows = []
     for site in results.sites:
         if site.figures is None or describe_gap(site):

@@ -73,6 +73,8 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         model = reader.require_block(height).header.model if height else study.genesis.initial_model
         settings = tuple(describe_last_settings(reader))
         training, remarks = describe_training(reader, build_annotations(study).sites, height)
+        if reader.height < proposal.rounds:
+            training += (f"{proposal.rounds} rounds were planned, but too few sites' scripts had steps left.",)
     return Delivery(_ignore_others(outcome, model), model, training, settings, remarks, has_chain=True, height=height)
 
 

@@ -31,7 +31,8 @@ from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import assign_node, closing_task, keeps_state
-from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, has_capability
+from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, ProcessTask, has_capability
+from flobc.learning.task_api.model_constants import describe_other_clock, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Splits, Task, Vector
@@ -43,7 +44,7 @@ from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model, rehearse_export, validate_same_model
 from flobc.protocol.encoding import decode
 from flobc.studies.results.figures import SiteFigures
-from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
+from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site, read_origin
 from flobc.studies.rules.checks import MAX_SENTENCE, Check, Finding, Topic
 from flobc.studies.rules.recomputing import count_update_bytes
 from flobc.studies.site.job_folder import CHECK, CODE, JOB_PLAN, MODELS, PROPOSAL, JobPlan
@@ -106,6 +107,8 @@ class Job:
 
         **Shapes**: (D,).
         """
+        if has_capability(self.task, ProcessTask) and vector is not None and self.plan.trains:
+            return self._measure_script(self.task, vector)
         if has_capability(self.task, PartitionedTask):
             return None
         has_alone = vector is not None and self.plan.trains and self._proposal.compare_alone
@@ -117,6 +120,20 @@ class Job:
             min_patients=self.plan.min_patients,
             alone=self._plan_alone() if has_alone else None,
         )
+
+    def _measure_script(self, trainer: ProcessTask, vector: Vector) -> SiteFigures:
+        trained = trainer.count_training()
+        trainer.stop_processes()  # a device may have no room for a second model
+        task, splits = self._open_validator()
+        with closing_task(task):
+            return measure_script(
+                task,
+                splits.validation,
+                vector,
+                metric=self._genesis.metric,
+                trained=trained,
+                min_patients=self.plan.min_patients,
+            )
 
     def check(self) -> Check:
         """Return what stands in the way of the study. The check ends at its first error."""
@@ -181,6 +198,9 @@ class Job:
                 self._warn("data", sentence)
         with self._examining("training"):
             validate_same_model(task, self._genesis)
+            constants = dict(task.model_info().constants)
+            if warning := describe_other_clock(task.name, constants, list_model_constants(self._genesis.model)):
+                self._warn("training", warning)
             source = find_source(self.find_data(TRAIN), self._proposal.seed)
             rehearse_export(task, self._genesis.task, self._genesis.model, source)
         with self._examining("model"):
@@ -221,10 +241,13 @@ class Job:
             raise DataError("One training step gives weights that are not finite; check the data for missing values.")
         return result.examples
 
-    def _count_validated(self, counted: Check) -> Check:
+    def _open_validator(self) -> tuple[Task, Splits]:
         part = VALIDATION if self.plan.has_validation else TRAIN
         task = self._open_task(part, "validator")
-        splits = self._load(task, part)
+        return task, self._load(task, part)
+
+    def _count_validated(self, counted: Check) -> Check:
+        task, splits = self._open_validator()
         if has_capability(task, PartitionedTask):
             return counted.model_copy(update={"validated": task.evaluate(self._first, splits.validation).examples})
         patients = _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated

@@ -75,6 +75,8 @@ from flobc_site.study_reader import StudyReader
 _LOOK_S = 0.25
 _REVIEW_S = 10.0
 """The pause between two searches for notices, each of which reads several blocks."""
+_LONGEST_REST_S = 300.0
+"""A study whose scripts have finished waits at most this long for its export."""
 _QUIET_S = 60.0
 """A chain stands still if a round takes twice its timeout and this much more, which nodes need for their start."""
 _LOG_TAIL_BYTES = 8192
@@ -104,6 +106,8 @@ class Supervisor:
         self._watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
         self._notices: list[str] = []
         self._reviewed_s = self._advanced_s = time.monotonic()
+        self._read_log_s = self._advanced_s
+        self._rest_s = _REVIEW_S / 2
         os.environ.update(self._plan.environment)
         os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in files.iterdir()})
         os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
@@ -204,8 +208,12 @@ class Supervisor:
                 self._export()
 
     def _has_ended_early(self) -> bool:
-        if not self._study.genesis.task.startswith(f"{SCRIPT}:"):  # only scripts finish, and this reads the whole log
+        """Only scripts finish. The proof needs the whole log, so read it only if blocks stop, and with a backoff."""
+        is_resting = time.monotonic() > max(self._advanced_s, self._read_log_s) + self._rest_s
+        if not (is_resting and self._study.genesis.task.startswith(f"{SCRIPT}:")):
             return False
+        self._read_log_s = time.monotonic()
+        self._rest_s = min(2 * self._rest_s, _LONGEST_REST_S)
         with closing(self._open_chain()) as reader:
             return has_ended_early(reader.genesis, reader.records(), reader.height)
 

@@ -23,7 +23,6 @@ from flobc.learning.frameworks.pytorch.nested_labels import (
     require_tensor,
     unwrap_labels,
 )
-from flobc.learning.task_api import dataset_items
 from flobc.learning.task_api.lazy_array import LazyArray
 from flobc.learning.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
 from flobc.text.warning_once import warn_once
@@ -59,8 +58,7 @@ class BatchSource(Protocol):
 class Batch:
     """Examples as tensors, and the ``inferer`` through which a module gets them, if any.
 
-    ``collated`` is the batch as a dataset gave it, from which ``split_item`` took inputs and labels. With a graph's
-    ``mask``, labels and outputs are only those of its nodes.
+    With a graph's ``mask``, labels and outputs are only those of its nodes, and ``all_labels`` has those of all.
 
     **Shapes**: (N, ...) each.
     """
@@ -68,9 +66,8 @@ class Batch:
     inputs: Inputs
     labels: Labels
     inferer: Inferer | None = None
-    collated: Any = None
-    split_item: Callable[[Any], tuple[Any, Any]] = dataset_items.split_item
     mask: Tensor | None = None
+    all_labels: Any = None
 
     def __len__(self) -> int:
         return len(self.labels)
@@ -102,23 +99,6 @@ class Batch:
             else:
                 yield Batch(self.inputs[part], labels[part])
 
-    def join(self) -> Any:
-        """Return inputs and labels in the dataset's own form, with its other entries. Arrays give a pair."""
-        if self.collated is None:
-            return [self.inputs, unwrap_labels(self.labels)]
-        given, given_labels = self.split_item(self.collated)
-        new = {id(given): self.inputs, id(given_labels): self.get_own_labels()}
-        if isinstance(given, dict):
-            new |= {id(value): self.inputs[name] for name, value in given.items()}
-        elif isinstance(given, tuple):
-            new |= dict(zip(map(id, given), self.inputs, strict=True))
-        if isinstance(self.collated, Mapping):
-            return {name: new.get(id(value), value) for name, value in self.collated.items()}
-        if isinstance(self.collated, tuple | list):
-            values: list[Any] = [new.get(id(value), value) for value in self.collated]
-            return type(self.collated)(*values) if hasattr(self.collated, "_fields") else values
-        return self.inputs  # a graph holds its own labels
-
     def feed(self, module: nn.Module, feeds_labels: bool) -> Any:
         """Return the module's output for these inputs, on the device of the labels. Its last layer may be elsewhere."""
         labels = self.labels if isinstance(self.labels, Tensor) else list_tensors(self.labels.value)[0]
@@ -135,7 +115,7 @@ class Batch:
             "The task's own loop or loss gets the labels of all nodes of a graph; check that it applies train_mask, or "
             "it trains on the test nodes."
         )
-        return self.split_item(self.inputs if self.collated is None else self.collated)[1].to(self.labels)
+        return self.all_labels.to(self.labels)
 
     def _call(self, module: nn.Module, feeds_labels: bool) -> Any:
         more = {"labels": self.get_own_labels()} if feeds_labels else {}

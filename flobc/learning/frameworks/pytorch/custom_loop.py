@@ -2,96 +2,55 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from functools import wraps
+from typing import Any, TypeVar
 
 from torch import nn
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.batches import Batches
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
-from flobc.learning.frameworks.pytorch.keras_models import KerasModule
-from flobc.learning.frameworks.pytorch.library_loop import LibraryLoop, Round
-from flobc.learning.frameworks.pytorch.lightning_modules import LightningLoop, find_lightning
-from flobc.learning.frameworks.pytorch.model_factory import ModelFactory, has_large_base
-from flobc.learning.frameworks.pytorch.objectives import Objective
-from flobc.learning.task_api.task import Vector
+from flobc.learning.frameworks.pytorch.model_factory import has_large_base
 from flobc.learning.task_api.train_settings import TrainSettings
 from flobc.text.warning_once import warn_once
 
-logger = logging.getLogger(__name__)
-
 TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
 """A training loop. It changes the weights of the module that it gets."""
-BuildTrainer = Callable[[Any, Any], Any]
-"""A function that gets a module and a dataset, and returns a transformers ``Trainer``."""
-
-_REFERENCE_ROUNDS = 3
-"""A warm-up from the rate 0 moves no weight in its first step or epoch, and gradient accumulation may add another."""
+_TaskClass = TypeVar("_TaskClass", bound=type[Any])
+_BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+_AS_SCRIPT = "add flobc.federate(trainer) to your script before it trains, and use flobc run script:FILE"
 
 
-def find_library(module: nn.Module) -> str | None:
-    """Return ``lightning`` or ``keras``, if the module belongs to one of them."""
-    if find_lightning(module):
-        return "lightning"
-    return "keras" if isinstance(module, KerasModule) else None
+def refusing_loop_options(task: _TaskClass) -> _TaskClass:
+    """Class decorator: answer the arguments with which a task of 1.0.0 ran a library's loop with what to write now."""
+    initialize = task.__init__
+
+    @wraps(initialize)
+    def check(*arguments: Any, **options: Any) -> None:
+        for name in sorted(options.keys() & {"fit_options", "build_trainer"}):
+            raise UsageError(f"A task no longer takes {name}; {_AS_SCRIPT} (for Keras, see `flobc docs scripts`).")
+        initialize(*arguments, **options)
+
+    task.__init__ = check
+    return task
 
 
-@dataclass(frozen=True)
-class LoopChoice:
-    """Chooses the training loop of a task: its ``train_model``, that of a library, or FLoBC's."""
-
-    name: str
-    library: str | None
-    train_model: TrainModel | None
-    build_trainer: BuildTrainer | None
-    fit_options: Mapping[str, Any]
-
-    def validate(self, module: nn.Module) -> None:
-        """Check that each of the task's arguments has an effect on this module. **Raises** UsageError."""
-        given = [name for name in ("train_model", "build_trainer", "fit_options") if getattr(self, name)]
-        if len(given) > 1:
-            raise UsageError(f"{self.name} has {' and '.join(given)}, which belong to different loops; give only one.")
-        if self.fit_options and self.library is None:
-            raise UsageError(
-                f"fit_options are for Lightning and Keras, but {type(module).__name__} is neither a LightningModule "
-                "with a training_step nor a keras.Model; leave them out."
-            )
-        if not (given or self.library) and hasattr(module, "training_step"):
-            logger.warning(
-                "%s trains with the task's loss and settings; to use a training_step, define it "
-                "in a LightningModule, or call it in the task's train_model (`flobc docs other-frameworks lightning`).",
-                type(module).__name__,
-            )
-
-    def build_library_loop(
-        self, factory: ModelFactory, objective: Objective, defaults: TrainSettings, open_trial: Callable[[], Round]
-    ) -> LibraryLoop | None:
-        """Return the loop of the library that trains, or None if no library does."""
-        if self.train_model is not None:
-            return None
-        if self.build_trainer is not None:
-            from flobc.learning.frameworks.pytorch.transformers_loop import TransformersLoop  # noqa: PLC0415 - optional
-
-            return TransformersLoop(self.build_trainer, open_trial, defaults)
-        if self.library == "keras":
-            from flobc.learning.frameworks.pytorch.keras_loop import KerasLoop  # noqa: PLC0415 - optional
-
-            return KerasLoop(self.fit_options, partial(factory.build, 0), objective.loss)
-        return LightningLoop(self.fit_options) if self.library == "lightning" else None
-
-
-def train_in_library(loop: LibraryLoop, replica: FlatModule, this: Round, start: Vector | None) -> None:
-    """Train for a round. With a ``start``, (D,), continue until a weight differs from it, as a validator needs."""
-    for _ in range(_REFERENCE_ROUNDS):
-        with lending(replica):
-            loop.train(replica.module, this)
-        if start is None or this.progress.has_ended or replica.has_learnt(start):
-            return
+def validate_loop(module: nn.Module, train_model: TrainModel | None) -> None:
+    """Check that a task would skip none of the module's own training code. **Raises** UsageError."""
+    name = type(module).__name__
+    base = next((kind for kind in reversed(type(module).__mro__) if kind.__name__ == "LightningModule"), None)
+    if base and train_model is None:
+        raise UsageError(
+            f"{name} is a LightningModule, whose Trainer a task does not run; {_AS_SCRIPT}, or give the task a "
+            "train_model that calls Trainer(max_epochs=1).fit(model, batches) (`flobc docs other-frameworks`)."
+        )
+    for hook in _BATCH_HOOKS if base else ():
+        if getattr(type(module), hook) is not getattr(base, hook):
+            raise UsageError(f"A task's evaluations would skip {name}.{hook}; move it into forward, or {_AS_SCRIPT}.")
+    if train_model is None and hasattr(module, "training_step"):
+        warn_once(f"{name} trains with the task's loss and settings; to use its training_step, write a train_model.")
 
 
 @contextmanager

@@ -166,12 +166,12 @@ class DatasetBatches:
         inputs, labels = map_tensors(self.examples.split_item(collated), lambda tensor: tensor.as_subclass(Tensor))
         if isinstance(inputs, Tensor) and self.shape is not None:
             inputs = inputs.reshape(len(inputs), *self.shape)
-        mask = None
-        if (nodes := find_mask(inputs, labels, self.examples.part)) is not None:
-            labels = labels[torch.from_numpy(nodes)]
-            mask = torch.from_numpy(nodes).to(self.device)
+        nodes = find_mask(inputs, labels, self.examples.part)
         moved = map_tensors(inputs, self._move)
-        return Batch(moved, self._convert_labels(labels, indices), None, collated, self.examples.split_item, mask)
+        if nodes is None:
+            return Batch(moved, self._convert_labels(labels, indices))
+        mask = torch.from_numpy(nodes)
+        return Batch(moved, self._convert_labels(labels[mask], indices), mask=mask.to(self.device), all_labels=labels)
 
     def _convert_labels(self, labels: Any, indices: Sequence[int]) -> Labels:
         if isinstance(labels, Tensor):

@@ -33,7 +33,6 @@ from flobc.learning.frameworks.pytorch.huggingface_files import (
     is_of_transformers,
     load_tokenizer,
 )
-from flobc.learning.frameworks.pytorch.keras_models import is_of_keras, unwrap_keras, wrap_keras
 from flobc.learning.frameworks.pytorch.model_factory import (
     ModelFactory,
     compute_digest,
@@ -107,21 +106,20 @@ class ModelExporter:
     def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
         """Return a certified model as a module of ``build_model``, in evaluation mode. It shares no memory."""
         built = self.factory.build_anew(0, partial(_size_layers, spec=model))
-        module: nn.Module = unwrap_keras(restore_module(built, model, vector))
-        return module
+        return restore_module(built, model, vector)
 
     def _restore_shared(self, vector: Vector, model: ModelSpec) -> nn.Module:
         return restore_module(self.factory.build(0, partial(_size_layers, spec=model)), model, vector)
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
-        return encode_module(unwrap_keras(self._restore_shared(vector, model)))
+        return encode_module(self._restore_shared(vector, model))
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model into a folder, and check a transformers model there. **Raises** UsageError."""
         module = self._restore_shared(vector, model)
         if not is_of_transformers(module):
-            _save_other(unwrap_keras(module), directory)
+            _save_other(module, directory)
             return
         run = self._choose_run(module)
         with self._explaining_export():
@@ -309,7 +307,7 @@ def encode_module(module: nn.Module) -> bytes:
     """Return the module's state dict as a safetensors file. A tied tensor appears under each of its names."""
     from safetensors.torch import save  # noqa: PLC0415 - not needed to learn
 
-    state = wrap_keras(module).state_dict()
+    state = module.state_dict()
     return save(
         {
             name: get_local(tensor).to("cpu", copy=True).contiguous()
@@ -320,12 +318,7 @@ def encode_module(module: nn.Module) -> bytes:
 
 
 def _save_other(module: nn.Module, directory: Path) -> None:
-    """Write a module with its own ``save_pretrained``, or as ``model.safetensors``. An adapter needs both.
-
-    A Keras model also becomes ``model.keras``.
-    """
-    if is_of_keras(module):
-        cast(Any, module).save(directory / "model.keras")
+    """Write a module with its own ``save_pretrained``, or as ``model.safetensors``. An adapter needs both."""
     save = getattr(module, "save_pretrained", None)
     if callable(save):
         save(directory)

@@ -61,9 +61,9 @@ class FlatModule:
         self._rounded = [item for item in self.converted if item.tensor.requires_grad]
         self._state = ModuleState(self.module, lasting)
         self.dtype = find_dtype(self.module)
-        self._runs = _find_trained_runs(info, traits.moving)
-        self.trained = [self.flat[start:stop] for start, stop in self._runs]
-        self.gradients = [self.gradient[start:stop] for start, stop in self._runs]
+        runs = _find_trained_runs(info, traits.moving)
+        self.trained = [self.flat[start:stop] for start, stop in runs]
+        self.gradients = [self.gradient[start:stop] for start, stop in runs]
         self.size = info.total_size
         if self.size >= LARGE_MODEL:
             gc.collect()  # modules of trial steps are garbage now, and refer to themselves
@@ -104,7 +104,8 @@ class FlatModule:
         state = self.module.state_dict(keep_vars=True)
         for tensor in info.tensors:
             shared = state[tensor.name] if tensor.kind == "frozen" else None
-            if shared is not None and (shared.is_floating_point() or _is_weight(shared)):
+            is_weight = isinstance(shared, nn.Parameter) and shared.numel() > 1  # a single number may be a counter
+            if shared is not None and (shared.is_floating_point() or is_weight):
                 if not is_distributed(shared):
                     shared.data = frozen.setdefault(tensor.name, shared.data)
                 self._shared.append(tensor)
@@ -164,12 +165,6 @@ class FlatModule:
             return self._host.copy()
         return self.flat.cpu().numpy()
 
-    def has_learnt(self, start: Vector) -> bool:
-        """Return whether a learnt tensor differs from its value in ``start``. **Shapes**: (D,)."""
-        self._keep_views()
-        pairs = zip(self.trained, self._runs, strict=True)
-        return not all(np.array_equal(part.cpu().numpy(), start[slice(*run)]) for part, run in pairs)
-
     def differentiate(self, loss: Tensor) -> None:
         """Compute the gradients of ``loss``."""
         self.gradient.zero_()
@@ -210,11 +205,6 @@ class FlatModule:
     def drawing(self) -> AbstractContextManager[None]:
         """Context manager: reserve the process's default generators for this thread, if the module draws from them."""
         return nullcontext() if self._stream is None else self._stream.drawing()
-
-
-def _is_weight(tensor: Tensor) -> bool:
-    """Return whether a tensor is a parameter, and no counter. Keras keeps its counters as parameters too."""
-    return isinstance(tensor, nn.Parameter) and tensor.numel() > 1
 
 
 def _find_trained_runs(info: ModelInfo, moving: Collection[str]) -> list[tuple[int, int]]:

@@ -1,9 +1,8 @@
-"""Recognise torch, MONAI and Keras losses, whose definitions say what a model's outputs and labels mean."""
+"""Recognise torch and MONAI losses, whose definitions say what a model's outputs and labels mean."""
 
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,6 +13,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.model_factory import NO_KERAS
 from flobc.learning.frameworks.pytorch.nested_labels import (
     Labels,
     NestedLabels,
@@ -88,8 +88,6 @@ class GivenLoss:
         return plain if inspect.isroutine(plain) else type(plain)
 
     def _list_arguments(self, outputs: Any, labels: Labels) -> list[Any]:
-        if _is_of_keras(self.given):
-            return [unwrap_labels(labels), outputs]
         if self.function is not None and self.answers == "classes":
             return [find_scores(outputs), require_tensor(labels)]
         if self.function is not None:
@@ -160,22 +158,9 @@ def _recognise(given: Measure) -> GivenLoss:
             return GivenLoss(given, answers, function)
     if isinstance(given, nn.Module) and type(given).__module__.startswith("monai.losses"):
         return GivenLoss(given, _read_monai_options(given))
-    return GivenLoss(given, _read_keras_options(given) if _is_of_keras(given) else None)
-
-
-def _is_of_keras(loss: object) -> bool:
-    """Return whether this is a Keras loss, which takes the labels first."""
-    is_function = str(getattr(loss, "__module__", "")).startswith("keras.")
-    return is_function or isinstance(loss, getattr(sys.modules.get("keras"), "Loss", ()))
-
-
-def _read_keras_options(loss: Any) -> Answers | None:
-    name = type(loss).__name__
-    if name in ("SparseCategoricalCrossentropy", "CategoricalCrossentropy"):
-        return "classes" if loss.get_config()["from_logits"] else "class_probabilities"
-    if name == "BinaryCrossentropy":
-        return "flags" if loss.get_config()["from_logits"] else "flag_probabilities"
-    return "numbers" if name in ("MeanSquaredError", "MeanAbsoluteError", "Huber", "LogCosh") else None
+    if any(str(getattr(each, "__module__", "")).startswith("keras.") for each in (plain, *type(plain).__mro__)):
+        raise UsageError(NO_KERAS)  # its losses take the labels first
+    return GivenLoss(given, None)
 
 
 def _read_monai_options(loss: nn.Module) -> Answers | None:

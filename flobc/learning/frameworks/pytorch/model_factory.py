@@ -31,8 +31,6 @@ from torch.nn.parameter import is_lazy
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import release_freed_memory
 from flobc.learning.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness
-from flobc.learning.frameworks.pytorch.device import get_device
-from flobc.learning.frameworks.pytorch.keras_models import KerasModule, is_of_keras, using_keras_device, wrap_keras
 from flobc.learning.frameworks.pytorch.placement import get_local, list_sharded, place_module, validate_single_rank
 from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
 from flobc.learning.privacy.default_generators import derive_child_seed, list_torch_generators, seed_generator
@@ -43,6 +41,11 @@ from flobc.learning.user_code.references import list_enclosed
 ModelBuilder = Callable[[], nn.Module]
 DryRun = Callable[[nn.Module], object]
 """A function that calls a module once with examples, so that lazy layers get their sizes."""
+NO_KERAS = (
+    "A task takes no Keras model or loss; give your script's fit callbacks=[flobc.federate(model, training=x, "
+    "validation=(x_val, y_val))], and use KERAS_BACKEND=torch flobc run script:FILE (`flobc docs scripts`)."
+)
+_KERAS_TABLE = re.compile(r"weights\.\d+\.(embeddings|lora_embeddings_a)")
 _POSITIONS = re.compile(r"position_emb|embed_positions|pos_emb|\bwpe\b|token_type|relative_attention")
 """Embeddings with these names have a row for each place in a text or image, not for each word."""
 _LARGE_BASE = 1 << 22
@@ -102,14 +105,12 @@ class ModelFactory:
         **Raises** UsageError if the builder fails or does not return a module.
         """
         self.release()
-        with using_keras_device(get_device()):
-            seeded = len(list_torch_generators())
+        seeded = len(list_torch_generators())
+        module = self._build(seed, dry_run, shares=shares)
+        if len(list_torch_generators()) > seeded:  # the builder has started CUDA, whose generators had no seed
+            del module
             module = self._build(seed, dry_run, shares=shares)
-            if len(list_torch_generators()) > seeded:  # the builder has started CUDA, whose generators had no seed
-                del module
-                module = self._build(seed, dry_run, shares=shares)
-            validate_single_rank(module)
-            module = wrap_keras(module)
+        validate_single_rank(module)
         self._is_large = has_large_base(module)
         for layer in module.modules():
             if type(layer).__name__ == "Linear8bitLt":  # its state dict has tensors that are no parameters or buffers
@@ -133,11 +134,12 @@ class ModelFactory:
                 raise
             except Exception as error:  # the user's own code may raise anything
                 raise UsageError(f"Building the model of {self._name} failed ({describe_origin(error)}).") from error
+            if any(map(is_of_keras, module.modules() if isinstance(module, nn.Module) else [module])):
+                raise UsageError(NO_KERAS)
             if not isinstance(module, nn.Module):
-                advice = "; set KERAS_BACKEND=torch before Keras is imported" if is_of_keras(module) else ""
                 raise UsageError(
                     f"The function that builds the model of {self._name} should return a torch module, not "
-                    f"{type(module).__name__}{advice}."
+                    f"{type(module).__name__}."
                 )
             if any(is_lazy(tensor) for tensor in itertools.chain(module.parameters(), module.buffers())):
                 (dry_run or self._dry_run)(module)
@@ -158,6 +160,11 @@ class ModelFactory:
             ) from error
 
 
+def is_of_keras(model: object) -> bool:
+    """Return whether this is a Keras 3 model or layer, without importing Keras."""
+    return isinstance(model, getattr(sys.modules.get("keras"), "Layer", ()))
+
+
 def has_large_base(module: nn.Module) -> bool:
     """Return whether a module has so many frozen parameters that a second copy of them matters."""
     return sum(each.numel() for each in module.parameters() if not each.requires_grad) >= _LARGE_BASE
@@ -175,16 +182,12 @@ def copy_sharing_frozen(module: Any) -> Any:
 
 
 def _can_copy(module: nn.Module) -> bool:
-    """Return whether copies are cheap and independent. Keras keeps its weights in objects of its own."""
+    """Return whether copies are cheap and independent."""
     if 2 * sum(each.numel() for each in module.parameters() if each.requires_grad) >= sum(
         each.numel() for each in module.parameters()
     ):
         return False  # the original's trained weights would cost more than sharing saves
-    if (
-        isinstance(module, KerasModule)
-        or list_sharded(module)
-        or ModuleState(module, module.parameters()).has_bound_closure()
-    ):
+    if list_sharded(module) or ModuleState(module, module.parameters()).has_bound_closure():
         return False
     try:
         copy_sharing_frozen(module)
@@ -228,12 +231,11 @@ def list_embeddings(module: nn.Module) -> tuple[str, ...]:
     """Return the names of the trained tensors in which only the rows of the data's words or ids get a gradient."""
     layers = (layer for layer in module.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag))
     tables = {id(parameter) for layer in layers for parameter in layer.parameters()}
-    keras_tables = (".embeddings", ".lora_embeddings_a") if isinstance(module, KerasModule) else ()
     return tuple(
         name
         for name, parameter in module.named_parameters()
         if parameter.requires_grad
-        and (id(parameter) in tables or "lora_embedding_A" in name or name.endswith(keras_tables))
+        and (id(parameter) in tables or "lora_embedding_A" in name or _KERAS_TABLE.fullmatch(name))
         and not _POSITIONS.search(name)
     )
 

@@ -16,8 +16,6 @@ from flobc.learning.frameworks.pytorch.determinism import (
     own_randomness,
 )
 from flobc.learning.frameworks.pytorch.device import get_device
-from flobc.learning.frameworks.pytorch.keras_models import KerasModule
-from flobc.learning.frameworks.pytorch.lightning_modules import has_batch_hooks
 from flobc.learning.frameworks.pytorch.model_factory import ModuleState, compute_digest
 from flobc.learning.frameworks.pytorch.placement import get_local, list_devices, list_sharded
 from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
@@ -129,8 +127,7 @@ def _switch_off_dropout(module: nn.Module) -> list[nn.Dropout]:
 
 
 def _is_plain(module: nn.Module) -> bool:
-    is_foreign = isinstance(module, KerasModule) or has_batch_hooks(module) or list_sharded(module)
-    return not is_foreign and list_devices(module) == {get_device()}
+    return not list_sharded(module) and list_devices(module) == {get_device()}
 
 
 def _runs_again(loss: Tensor) -> bool:

@@ -9,15 +9,15 @@ from fnmatch import fnmatchcase
 import numpy as np
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.frameworks.pytorch.custom_loop import refusing_loop_options
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
 _FITTING_SEED = 0xF17
 """Seed of the division and the training before an evaluation. It is constant, so that scores are comparable."""
-_LOOP_STATE = ".loop"
-"""The entry of a state that holds the checkpoint of a library's loop. No tensor can have this name."""
 
 
+@refusing_loop_options
 @dataclass(eq=False)
 class PersonalizedTask(TorchTask):
     """A ``TorchTask`` in which each trainer keeps some layers for itself, as in FedBN or with a personal head.
@@ -38,8 +38,6 @@ class PersonalizedTask(TorchTask):
         metrics: As for ``TorchTask``.
         train_model: Replaces the loop of trainers. Evaluations fit the local layers with FLoBC's own loop.
         inferer: As for ``TorchTask``.
-        fit_options: As for ``TorchTask``.
-        build_trainer: As for ``TorchTask``.
         tokenizer: As for ``TorchTask``.
         local_layers: Names of layers or tensors in the module's state dict. They may contain ``*``, as in ``*.bn*``.
 
@@ -101,7 +99,6 @@ class PersonalizedTask(TorchTask):
 
         self.model_info()
         start = vector.copy()
-        own = {}
         if state:
             try:
                 own = load(state)
@@ -111,12 +108,11 @@ class PersonalizedTask(TorchTask):
                 raise DataError(
                     f"A trainer's stored local layers do not fit {self.name} ({error}); restore or delete its state."
                 ) from error
-        result, loop = super().train_with_state(start, examples, settings, seed, bytes(own.get(_LOOP_STATE, b"")))
+        result = super().train(start, examples, settings, seed)
         if not np.isfinite(result.vector).all():
             return result, state  # such an update is never published, and must not spoil later trainings
         layers = {name: result.vector[place].reshape(shape) for name, (place, shape) in self._places.items()}
-        trained = save({**layers, _LOOP_STATE: np.frombuffer(loop, np.uint8)} if loop else layers)
-        return replace(result, vector=self._combine(shared=result.vector, local=vector)), trained
+        return replace(result, vector=self._combine(shared=result.vector, local=vector)), save(layers)
 
     def _combine(self, shared: Vector, local: Vector) -> Vector:
         combined = shared.copy()

@@ -6,7 +6,7 @@ import hashlib
 import logging
 import math
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -33,34 +33,23 @@ from flobc.learning.frameworks.pytorch.batches import (
 )
 from flobc.learning.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.learning.frameworks.pytorch.custom_loop import (
-    BuildTrainer,
-    LoopChoice,
     TrainModel,
-    find_library,
     lending,
-    train_in_library,
+    refusing_loop_options,
+    validate_loop,
 )
 from flobc.learning.frameworks.pytorch.dataset_adapters import call_loader
 from flobc.learning.frameworks.pytorch.dataset_batches import DatasetBatches, has_random_transforms, is_repeatable
 from flobc.learning.frameworks.pytorch.determinism import (
     EVALUATION_SEED,
     GeneratorStates,
-    own_randomness,
     seeding_dropout,
 )
 from flobc.learning.frameworks.pytorch.device import get_device
 from flobc.learning.frameworks.pytorch.export import ModelExporter
 from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.huggingface_files import find_tokenizer, recording_tokenizers
-from flobc.learning.frameworks.pytorch.library_loop import (
-    LibraryLoop,
-    Progress,
-    Round,
-    decode_progress,
-    encode_progress,
-)
 from flobc.learning.frameworks.pytorch.library_losses import build_objective, get_ignored, note_reduction
-from flobc.learning.frameworks.pytorch.lightning_modules import apply_batch_hooks, has_batch_hooks
 from flobc.learning.frameworks.pytorch.mask_pictures import build_mask_picture
 from flobc.learning.frameworks.pytorch.model_factory import (
     ModelBuilder,
@@ -113,7 +102,6 @@ from flobc.learning.task_api.task import (
 )
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.protocol.genesis import ModelSpec
-from flobc.text.warning_once import warn_once
 
 if TYPE_CHECKING:
     from flobc.learning.frameworks.pytorch.vmap_training import BatchedModel
@@ -147,6 +135,7 @@ def _describe_examples(examples: Examples) -> str:
     )
 
 
+@refusing_loop_options
 @dataclass(eq=False)
 class TorchTask:
     """A task made of a function that builds a ``torch.nn.Module``, and a function that loads data.
@@ -157,9 +146,6 @@ class TorchTask:
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
     threads do. The order of batches comes from the public part of the seed, and so do the masks of ``nn.Dropout`` in
     FLoBC's own loop. All other random numbers come from the trainer's secret.
-
-    Lightning's ``Trainer`` trains a ``LightningModule``, and ``fit`` a Keras model. Their optimizers and schedules
-    continue from round to round, like those of ``build_trainer`` (`flobc docs other-frameworks`).
 
     Args:
         name: A short name, for people and for the genesis.
@@ -174,12 +160,9 @@ class TorchTask:
             ``perplexity``, names of scikit-learn's scorers, metrics from scikit-learn, torchmetrics or MONAI, or
             functions of outputs and labels. The first is the chain's metric, which validators measure too.
         train_model: Replaces the training loop. It gets the module, the batches and the ``TrainSettings``, and changes
-            the module's weights. A ``LightningModule`` needs none.
+            the module's weights. A ``LightningModule`` requires it.
         inferer: Computes the outputs for validation and test, from a batch of inputs and the module. MONAI's
             ``SlidingWindowInferer`` is one.
-        fit_options: Arguments for Lightning's ``Trainer`` or Keras's ``fit``, such as ``callbacks``.
-        build_trainer: Gets the module and a dataset of one trainer's examples, and returns a transformers
-            ``Trainer``, which then replaces the training loop.
         tokenizer: The tokenizer or processor of a transformers model, which is certified and exported with it. The
             default is the one that the task's functions refer to, or else that of the pretrained model.
 
@@ -210,8 +193,6 @@ class TorchTask:
     metrics: Metrics = ()
     train_model: TrainModel | None = None
     inferer: Inferer | None = None
-    fit_options: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
-    build_trainer: BuildTrainer | None = field(default=None, kw_only=True)
     tokenizer: Any = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
@@ -221,7 +202,6 @@ class TorchTask:
         self._meaning: Predictions | None = None
         self._has_unclear_flags = False
         self._has_masks = False
-        self._has_batch_hooks = False
         self._factory = ModelFactory(self.name, self.build_model, self._size_layers)
         self._local = threading.local()
         self._lock = threading.RLock()
@@ -239,7 +219,6 @@ class TorchTask:
         self._part_sizes: dict[str, int] = {}
         self._evaluates_together = True
         self._watched_steps = 0
-        self._library: str | None = None
         self._used_tokenizer: Any = None
         self._is_rehearsed = False
 
@@ -262,20 +241,13 @@ class TorchTask:
         with self._lock:
             if self._info is None:
                 module = self._factory.build(seed=0)
-                self._library = find_library(module)
-                self._choose_loop().validate(module)
-                self._has_batch_hooks = has_batch_hooks(module)
+                validate_loop(module, self.train_model)
                 candidates = bool(list_candidates(module))
                 tried = candidates or bool(list_marks(module))
                 moving = self._find_moving(required=candidates and self._is_described) if tried else frozenset()
                 module = self._factory.build(seed=0) if moving else module  # the trial may have changed shared tensors
                 info = replace(describe_module(module, moving), files=self._build_exporter().digest_files(module))
-                info = replace(info, constants=tuple(digest_unsaved(module).items()))
-                if (loop := self._build_library_loop()) is not None:
-                    with own_randomness(0):
-                        rate = loop.find_learning_rate(self._build_placed())
-                    info = replace(info, learning_rate=rate, has_own_optimizer=loop.has_own_optimizer(module))
-                self._info = info
+                self._info = replace(info, constants=tuple(digest_unsaved(module).items()))
             return self._info
 
     def _release_modules(self) -> None:
@@ -334,60 +306,20 @@ class TorchTask:
             )
         return splits
 
-    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Train from ``vector`` with a new optimizer."""
-        return self._train_checked(vector, examples, settings, seed, None)
-
     @property
     def has_own_loop(self) -> bool:
-        """Whether the task or its module brings a training loop."""
-        if self.train_model or self.build_trainer:
-            return True
-        self.model_info()
-        return self._library is not None
+        """Whether the task has a ``train_model``."""
+        return self.train_model is not None
 
     @property
     def is_serial(self) -> bool:
         """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
         return self.has_own_loop
 
-    def _choose_loop(self) -> LoopChoice:
-        return LoopChoice(self.name, self._library, self.train_model, self.build_trainer, self.fit_options)
-
-    def _build_library_loop(self) -> LibraryLoop | None:
-        choice = self._choose_loop()
-        return choice.build_library_loop(self._factory, self._objective, self.default_settings, self._open_trial)
-
-    def _open_trial(self) -> Round:
-        few = self._load_few()
-        return Round(few, self._open(few, torch.device("cpu"), torch.float32), self.default_settings, 0, Progress())
-
-    @property
-    def keeps_state(self) -> bool:
-        """Whether trainers call ``train_with_state``: if a library trains, or a subclass has its own state."""
-        if type(self).train_with_state is not TorchTask.train_with_state:
-            return True
-        has_library_loop = self.has_own_loop and self.train_model is None
-        if has_library_loop and is_replaced(type(self), "train", "train_with_state"):
-            warn_once(f"{self.name} replaces train, so its optimizer starts over each round; replace train_with_state.")
-            return False
-        return has_library_loop
-
-    def train_with_state(
-        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
-    ) -> tuple[TrainResult, bytes]:
-        """Train from ``vector``, (D,). A library's loop resumes from ``state``. **Raises** DataError."""
-        progress = decode_progress(state)
-        result = self._train_checked(vector, examples, settings, seed, progress)
-        # An update that is not finite is never published, and its optimizer must not spoil later trainings.
-        is_kept = (progress.checkpoint or progress.has_ended) and np.isfinite(result.vector).all()
-        return result, encode_progress(progress) if is_kept else state
-
-    def _train_checked(
-        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, progress: Progress | None
-    ) -> TrainResult:
+    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Train from ``vector`` with a new optimizer."""
         with self._explained(examples):
-            train = partial(self._train_custom, progress=progress) if self.has_own_loop else self._train
+            train = self._train if self.train_model is None else partial(self._train_custom, self.train_model)
             steps = count_steps(len(examples), settings)
             if steps <= self._watched_steps or not (self.has_own_loop or self._find_traits(examples).remembers):
                 return train(vector, examples, settings, seed)
@@ -397,24 +329,13 @@ class TorchTask:
                 return result
 
     def _train_custom(
-        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, progress: Progress | None
+        self, loop: TrainModel, vector: Vector, examples: Examples, settings: TrainSettings, seed: int
     ) -> TrainResult:
-        """Train with ``train_model`` or a library's loop. A validator has no ``progress``."""
         replica = self._replica(vector, examples, seed)
-        loop = self._build_library_loop()
-        if loop is not None and isinstance(seed, SecretSeed) and seed.is_seeded:
-            seed = seed.public  # there is nothing to hide, so the user's own seeds apply as they are
-        # Libraries move batches themselves, after hooks that expect them on the CPU.
-        source = self._open(examples, torch.device("cpu") if loop else replica.flat.device, replica.dtype, seed)
-        if loop is None:
-            replica.module.train()  # Lightning keeps the layers in the modes that the builder chose
-        with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed):
-            if loop is not None:
-                this = Round(examples, source, settings, seed, progress or Progress())
-                train_in_library(loop, replica, this, vector if progress is None else None)
-            elif self.train_model is not None:
-                with lending(replica):
-                    self.train_model(replica.module, Batches(source, settings, get_public_seed(seed)), settings)
+        source = self._open(examples, replica.flat.device, replica.dtype, seed)
+        replica.module.train()
+        with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed), lending(replica):
+            loop(replica.module, Batches(source, settings, get_public_seed(seed)), settings)
         return TrainResult(replica.read(), len(examples), math.nan)
 
     def _train(
@@ -436,7 +357,7 @@ class TorchTask:
         is_repeated = traits.has_dropout and isinstance(seed, SecretSeed)
         masks = seeding_dropout(replica.module, get_public_seed(seed)) if is_repeated else nullcontext()
         with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
-            arranged = self._arrange(self._hook(replica, batches.select()), len(examples) // settings.batch_size)
+            arranged = self._arrange(batches.select(), len(examples) // settings.batch_size)
             loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
         if settings.batch_size == 1 and settings.round == settings.first_round and abs(loss) < _NO_LOSS:
             logger.warning("The loss of each single example is 0; if it compares examples, raise --batch-size.")
@@ -455,13 +376,8 @@ class TorchTask:
         validate = partial(self._validate_labels, "validation or test" if examples.is_held_out else "training")
         window = self.inferer if examples.is_held_out and seed is not None else None
         # Labels cannot be checked before the trial step, and those from the cache are not checked again.
-        # The cache also drops the dataset's own form, which Lightning's steps and hooks get.
-        needs_form = self._has_batch_hooks or (self._library == "lightning" and seed is not None)
-        cache = self._cache if examples.is_held_out and self._traits is not None and not needs_form else None
+        cache = self._cache if examples.is_held_out and self._traits is not None else None
         return DatasetBatches(examples, device, self.input_shape, dtype, validate, seed, window, cache)
-
-    def _hook(self, replica: FlatModule, batches: Iterator[Batch]) -> Iterator[Batch]:
-        return map(partial(apply_batch_hooks, replica.module), batches) if self._has_batch_hooks else batches
 
     def _warn_if_varying(self, examples: DatasetExamples) -> None:
         if id(examples.dataset) in self._compared_datasets:
@@ -479,10 +395,10 @@ class TorchTask:
         size = self.default_settings.batch_size if isinstance(few, DatasetExamples) else len(few)
         size = min(size, self.default_settings.micro_batch_size or size)
         source = self._open(few[:size], find_device(module), find_dtype(module), seed=0)
-        return apply_batch_hooks(module, next(source.split(size)))
+        return next(source.split(size))
 
     def _validate_labels(self, part: str, labels: Tensor) -> None:
-        if self._meaning is not None and self._objective.select is None and not self._has_batch_hooks:
+        if self._meaning is not None and self._objective.select is None:
             found = compute_label_range(part, labels.cpu().numpy(), get_ignored(self._objective))
             validate_labels(self._objective, self._meaning, found)
 
@@ -507,7 +423,7 @@ class TorchTask:
                 f"Training changes the tensor {changed} of {self.name}, but not in its first steps. So FLoBC treats it "
                 "as frozen; let the model change it in every step, or build it with requires_grad=True."
             )
-        if self.train_model and np.array_equal(result.vector, vector):  # a library may warm up from the rate 0
+        if self.train_model and np.array_equal(result.vector, vector):
             raise UsageError(
                 f"The training loop of {self.name} changed no weight. It should take at least one step, even if there "
                 "are few batches, and change the model that it gets, not a copy."
@@ -647,7 +563,6 @@ class TorchTask:
             traits = self._find_traits(examples)
             replica.module.eval()
             parts = self._split(examples, replica, for_statistics=judged and normalise_by_examples(replica.module))
-            parts = self._hook(replica, parts)
             arranged = parts if in_order else self._arrange(parts, len(examples) // self.default_settings.batch_size)
             if self.inferer is not None:
                 arranged = (replace(part, inferer=self.inferer) for part in arranged)
@@ -738,8 +653,7 @@ class TorchTask:
         if self.has_own_loop or is_replaced(type(self), "train", "train_many"):
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because it has its own training loop, which does "
-                "not hide single examples. Use a plain torch module, without train_model, build_trainer, Keras's fit "
-                "or Lightning's training_step, or train without privacy."
+                "not hide single examples. Use a plain torch module without train_model, or train without privacy."
             )
         few = self._load_few()
         self._build_gradients(few).validate(few, partial(self.initial_vector, 0), self.iterate_gradients)
@@ -872,7 +786,7 @@ class TorchTask:
             if predictions is not None:
                 self._has_unclear_flags = has_unclear_flags(self._objective, predictions, batch, outputs)
                 self._has_masks = predictions.is_mask
-                for labels in () if self._has_batch_hooks else self._label_ranges:  # a hook may convert them
+                for labels in self._label_ranges:
                     validate_labels(self._objective, predictions, labels)
                 self._meaning = Predictions(
                     predictions.kind, torch.empty(0, predictions.scores.shape[1]), torch.empty(0)

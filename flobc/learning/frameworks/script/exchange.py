@@ -44,7 +44,7 @@ from flobc.learning.frameworks.script.overwrites import (
 )
 from flobc.learning.frameworks.script.ranks import Ranks
 from flobc.learning.frameworks.script.weights import Weights, reshard, unwrap
-from flobc.learning.task_api.model_constants import VOCABULARY, digest_classes, digest_text
+from flobc.learning.task_api.model_constants import LOOP_LENGTH, VOCABULARY, digest_classes, digest_text
 from flobc.protocol.chain_metric import ChainMetric
 
 OWN_RANKS = (
@@ -70,6 +70,7 @@ class Loop:
         get_learning_rate: Returns the rate of such an optimizer.
         stages: For a loop without callbacks: decides which steps of optimizers count.
         data: The training and the validation data, as the script has them.
+        length: The steps that the loop plans, or else those of an epoch. None if they are unknown.
         tokenizer: What prepares the inputs of a transformers model.
         warnings: Sentences for the node's user.
     """
@@ -82,6 +83,7 @@ class Loop:
     get_learning_rate: Callable[[], float] = lambda: 0
     stages: Stages | None = None
     data: tuple[Any, Any] = (None, None)
+    length: float | None = None
     tokenizer: Any = None
     warnings: tuple[str, ...] = ()
 
@@ -165,7 +167,6 @@ class Exchange:
         self._weights.store(self._folder / VECTOR, is_trained=False)
         info = self._weights.info
         self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate)
-        self._gaps = self._export.list_gaps()  # now, because the check of an export loads a copy
         self._serve(
             Description(
                 tensors=info.tensors,
@@ -192,18 +193,18 @@ class Exchange:
         self._rates.append(max(rates, default=self._loop.get_learning_rate()))
         if len(self._rates) < self._training.steps:
             return
-        if self._unchecked and self._training.action == "train":  # a loop may begin its average after a step
-            self._gaps = self._export.list_gaps()
         while self._unchecked:
             validate_no_copy(self._unchecked.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
-        self._serve(Reply(learning_rate=float(np.mean(self._rates)), gaps=self._gaps))
+        self._serve(Reply(learning_rate=float(np.mean(self._rates))))
 
     def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
         module = unwrap(loop.module)
         digests = digest_classes(read_classes(*loop.data) or read_classes(getattr(module, "config", None)))
         if hasattr(loop.tokenizer, "get_vocab") and not is_of_transformers(module):  # that has its files compared
             digests[VOCABULARY] = digest_text(repr(sorted(loop.tokenizer.get_vocab().items())))
+        if loop.length:
+            digests[LOOP_LENGTH] = digest_text(str(loop.length))
         return digests | self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
 
     def _claim_folder(self) -> None:
@@ -278,7 +279,7 @@ class Exchange:
             (self._folder / EXPORT).mkdir()
         save = self._export.save_file if request.action == "save_file" else self._export.save_folder
         save(self._folder / EXPORT)
-        return Reply(gaps=self._gaps)
+        return Reply()
 
 
 def _identify_weights(module: nn.Module) -> set[int]:

@@ -17,19 +17,12 @@ from torch import Tensor, nn
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.huggingface_export import check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs, has_adapter, is_of_transformers
-from flobc.learning.frameworks.pytorch.keras_models import KerasModule
 from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, list_constants, observe
 from flobc.learning.frameworks.pytorch.placement import is_distributed
 from flobc.learning.frameworks.script.batches import move_batch
-from flobc.learning.frameworks.script.copies import has_copy
+from flobc.learning.frameworks.script.keras_models import KerasModule
 from flobc.learning.frameworks.script.messages import MODEL_FILE
 from flobc.learning.frameworks.script.weights import Weights, unwrap
-
-_FORMATS = {
-    **dict.fromkeys(("lightning", "pytorch_lightning"), "Lightning"),
-    **{name: name for name in ("diffusers", "huggingface_hub", "sentence_transformers", "ultralytics")},
-}
-"""The libraries whose loaders need more than a state dict, by package."""
 
 
 class Export:
@@ -54,24 +47,6 @@ class Export:
             return {}
         constants = list_constants(self._module).items()
         return {name: hashlib.sha256(repr(value).encode()).hexdigest() for name, value in constants if value}
-
-    def list_gaps(self) -> tuple[str, ...]:
-        """Return a sentence for each thing that the script's author may deploy, but that the export lacks."""
-        module = self._module
-        is_keras = isinstance(module, KerasModule)
-        gaps = []
-        if getattr(module.get_model().optimizer, "use_ema", False) if is_keras else has_copy(module):
-            gaps.append(
-                "The script keeps a copy of the weights, such as a moving average (EMA), which the export lacks. "
-                "The export and its metrics are those of the trained weights."
-            )
-        packages = (kind.__module__.partition(".")[0] for kind in type(module).__mro__)
-        if library := next(filter(None, map(_FORMATS.get, packages)), None):
-            gaps.append(
-                f"The export is a state dict, and lacks the {library} format. Build the {type(module).__name__} as the "
-                f'script does, call load_state_dict(safetensors.torch.load_file("{MODEL_FILE}")), and save it.'
-            )
-        return tuple(gaps)
 
     def save_file(self, directory: Path) -> None:
         """Write the state dict. A tied tensor appears under each of its names."""

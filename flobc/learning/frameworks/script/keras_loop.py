@@ -9,10 +9,10 @@ from typing import Any
 import keras  # type: ignore[import-untyped]
 
 from flobc.errors import UsageError
-from flobc.learning.frameworks.pytorch.keras_models import list_unseeded, wrap_keras
 from flobc.learning.frameworks.script.batches import count_batch, count_examples
 from flobc.learning.frameworks.script.entry import is_python_ours, renew_generators
 from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.frameworks.script.keras_models import KerasModule, list_unseeded
 from flobc.learning.task_api.dataset_seeds import restoring_defaults
 
 _SEED_BITS = 30
@@ -68,13 +68,14 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         _renew_seeds(self.model)
         self._exchange.begin(
             Loop(
-                wrap_keras(self.model),
+                KerasModule(self.model),
                 [],
                 self._examples,
                 self._evaluate,
                 self._reset_optimizer,
                 self._get_rate,
                 data=(self._training, self._validation),
+                length=self.params["epochs"] * (self.params["steps"] or 0),
             )
         )
 

@@ -44,9 +44,9 @@ class _Hooks:
         examples = count_examples(trainer.train_dataloader if self._training is None else self._training, "training")
         self._step = trainer.global_step
         evaluate = partial(_validate, import_module(self._package), trainer, loader)
-        self._exchange.begin(
-            Loop(trainer.model, trainer.optimizers, examples, evaluate, data=(trainer.train_dataloader, loader))
-        )
+        data = (trainer.train_dataloader, loader)
+        length = trainer.estimated_stepping_batches
+        self._exchange.begin(Loop(trainer.model, trainer.optimizers, examples, evaluate, data=data, length=length))
 
     def end(self, *_: Any) -> None:
         self._exchange.end_loop()

@@ -82,12 +82,10 @@ class Reply(Message):
 
     An evaluation has ``figures``, with ``loss``, and the number of its ``examples``. A training has the mean
     ``learning_rate`` of its steps. ``has_run_copy`` says whether an evaluation has called a copy of the model.
-    ``gaps`` has sentences on what an export lacks.
     """
 
     learning_rate: float = 0
     has_run_copy: bool = False
-    gaps: tuple[str, ...] = ()
     figures: dict[str, float] = {}
     examples: int = 0
 

@@ -43,7 +43,7 @@ from flobc.learning.frameworks.script.rehearsal import (
     validate_split,
 )
 from flobc.learning.task_api.capabilities import Suggestions
-from flobc.learning.task_api.model_constants import describe_disagreement
+from flobc.learning.task_api.model_constants import SAME_CLOCK, describe_disagreement, describe_other_clock
 from flobc.learning.task_api.model_files import describe_other_file, find_other_file
 from flobc.learning.task_api.model_spec import build_model_spec, list_without_constants
 from flobc.learning.task_api.task import DataSource, Evaluation, Examples, ModelInfo, Splits, TrainResult, Vector
@@ -61,9 +61,10 @@ _STEPS = 20
 """Few enough for a short script to last several rounds, and enough that an update is not a plain gradient."""
 _RATE_FACTOR = 1.5
 """Sites whose learning rates differ by more follow other schedules. Epochs of nearly equal length stay below it."""
-_SAME_CLOCK = (
-    "give every site's loop and schedule the same number of steps, for example with max_steps or with "
-    "RandomSampler(data, num_samples=N) (`flobc docs scripts one-clock`)"
+_NO_AVERAGE = "The export and its metrics are those of the trained weights, not of any moving average (EMA) of them."
+_NO_FORMAT = (
+    "The export is only a state dict. For a library's own format, such as a Lightning checkpoint, build the model as "
+    f'the script does, call load_state_dict(safetensors.torch.load_file("{MODEL_FILE}")), and save it.'
 )
 _PLACEHOLDER = re.compile(r"\{(data|index|count|role|seed)\}")
 _NEEDS_RANKS = re.compile(r"\b(RANK|LOCAL_RANK|WORLD_SIZE|MASTER_ADDR|MASTER_PORT)\b|process group has not been init")
@@ -118,6 +119,7 @@ class ScriptTask:
         self._is_one_node = False
         self._info: ModelInfo | None = None
         self._nodes: dict[tuple[str, int], _Node] = {}
+        self._loop_steps: dict[int, float] = {}
         self._own = ("validator", 0)
         self._description: Description | None = None
         self._first: Vector | None = None
@@ -140,6 +142,7 @@ class ScriptTask:
         """What the metrics mean, and a warning if the trainers cannot have different data."""
         notes = ["a script has no separate test set, so the test metrics come from all sites' validation data"]
         notes.append("a validator takes only a few of the script's steps for each model (--validation-examples)")
+        notes.append("an export has the trained weights, and lacks any moving average (EMA) that the script keeps")
         knows_index = "{index}" in f"{self._launcher} {self._arguments}" or b"FLOBC_SCRIPT_INDEX" in self._code
         if self._count > 1 and not knows_index:
             notes.append(
@@ -329,14 +332,14 @@ class ScriptTask:
 
     def _train_reference(self, node: _Node, vector: Vector, steps: int) -> Vector:
         """Train in a validator's script. It needs only batches, so it starts again when it has none left."""
-        trainer = self._get_node("trainer", node.index)
-        if node.process is not None and trainer.is_finished and 0 < trainer.steps < node.steps + steps:
-            node.process.close()  # before it reaches the code after the loop, which the trainer has run
+        if node.process is not None and node.steps + steps > self._loop_steps.get(node.index, math.inf):
+            node.process.close()  # before it reaches the code after the loop, which has run at this site
         while not node.is_finished:
             try:
                 return self._take_steps(node, Request(action="reference", steps=steps), vector)[0]
             except LoopFinishedError:
                 node.is_finished = not node.steps
+                self._loop_steps[node.index] = node.steps
         raise DataError(
             f"{self._name_node(node)} ends before it has taken {steps} steps; let it resume from no checkpoint."
         )
@@ -353,11 +356,12 @@ class ScriptTask:
                 f"{settings.steps} steps; give it more epochs, remove its old checkpoint, or lower --steps."
             )
         node.is_finished = True
+        self._loop_steps[node.index] = node.steps or math.inf  # without steps, it has resumed at its end
         node.problem = ""
         logger.warning(
             "%s has finished its loop, so it sends no update from round %d on, and its site only validates. If other "
             "sites continue, the model may forget its data; %s.",
-            *(self._name_node(node), settings.round, _SAME_CLOCK),
+            *(self._name_node(node), settings.round, SAME_CLOCK),
         )
 
     def _compare_rates(self, number: int) -> None:
@@ -368,7 +372,7 @@ class ScriptTask:
         logger.info("learning rate in round %d: %s", number, listed)
         if max(rates.values()) > _RATE_FACTOR * min(rates.values()) and not self._have_rates_differed:
             self._have_rates_differed = True
-            logger.warning("The sites' learning rates differ in round %d (%s); %s.", number, listed, _SAME_CLOCK)
+            logger.warning("The sites' learning rates differ in round %d (%s); %s.", number, listed, SAME_CLOCK)
 
     def has_finished(self, shard: Examples) -> bool:
         """Return whether a trainer's script has reached its regular end."""
@@ -408,6 +412,10 @@ class ScriptTask:
         evaluation, metric = self.evaluate_with_metric(vector, examples, name)
         return {"loss": evaluation.loss} | ({} if math.isnan(metric) else {name: metric})
 
+    def count_training(self) -> int:
+        """Return the number of training examples that the script of this process's own site states."""
+        return self._describe().examples
+
     def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
         """Return the model's state dict. The module itself exists only in the script's process."""
         from safetensors.torch import load  # noqa: PLC0415 - loads torch
@@ -416,30 +424,29 @@ class ScriptTask:
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return the model's state dict as a safetensors file."""
-        contents: bytes = self._save(
-            Request(action="save_file"), vector, model, lambda out: (out / MODEL_FILE).read_bytes()
-        )
-        return contents
+        with self._saving(Request(action="save_file"), vector, model) as folder:
+            return (folder / MODEL_FILE).read_bytes()
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write the model in the format of its library."""
-        request = Request(action="save_folder")
-        self._save(request, vector, model, lambda out: shutil.copytree(out, directory, dirs_exist_ok=True))
+        with self._saving(Request(action="save_folder"), vector, model) as folder:
+            shutil.copytree(folder, directory, dirs_exist_ok=True)
+            gaps = [_NO_AVERAGE, _NO_FORMAT] if list(folder.iterdir()) == [folder / MODEL_FILE] else [_NO_AVERAGE]
+        with (directory / "README.md").open("a", encoding="utf-8") as card:  # the model card continues this file
+            print("\n## What this export lacks", *gaps, sep="\n\n", file=card)
         if self._common.exists():
             (directory / self._common.name).write_bytes(read_source(self._common))
         if (name := find_other_file(directory, model)) is not None:
             raise UsageError(describe_other_file(name))
 
-    def _save(self, request: Request, vector: Vector, model: ModelSpec, take: Callable[[Path], Any]) -> Any:
+    @contextmanager
+    def _saving(self, request: Request, vector: Vector, model: ModelSpec) -> Iterator[Path]:
         ours = build_model_spec(self.model_info(), model.chunk_size)
         if name := _find_difference(list_without_constants(ours), list_without_constants(model)):
             raise UsageError(f"The tensor {name} of {self.name} differs from the chain's; use the chain's model.")
-        with self._asking(self._get_node(*self._own), request, vector) as (process, reply):
+        with self._asking(self._get_node(*self._own), request, vector) as (process, _):
             try:
-                if reply.gaps:  # the model card continues this file
-                    with (process.folder / EXPORT / "README.md").open("a", encoding="utf-8") as card:
-                        print("\n## What this export lacks", *reply.gaps, sep="\n\n", file=card)
-                return take(process.folder / EXPORT)
+                yield process.folder / EXPORT
             finally:
                 shutil.rmtree(process.folder / EXPORT)
 
@@ -507,8 +514,6 @@ class ScriptTask:
                 process = self._open(node)
                 reply = process.ask(request, vector)
             node.problem = ""
-            for sentence in reply.gaps:
-                self._warn_once(sentence)
             yield process, reply
 
     def _open(self, node: _Node) -> ScriptProcess:
@@ -541,6 +546,8 @@ class ScriptTask:
         agreed = dict(self._info.constants) if self._info and node.description is None else {}
         if sentence := describe_disagreement(self._name_node(node), its.shared, agreed, is_script=True):
             raise UsageError(sentence)
+        if sentence := describe_other_clock(self.name, its.shared, agreed):
+            self._warn_once(sentence)
         if name := _find_difference(its.tensors, first.tensors):
             raise UsageError(
                 f"The tensor {name} in {self._name_node(node)} has another shape, type or frozen value than in the "

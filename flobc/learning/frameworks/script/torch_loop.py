@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from operator import length_hint
 from typing import Any
 
 import torch
@@ -50,6 +51,7 @@ def join(
             partial(_evaluate, measure, validation),
             stages=Stages(stepping),
             data=(training, validation),
+            length=length_hint(training) if hasattr(training, "sampler") else None,
             tokenizer=tokenizer,
         )
     )

@@ -47,6 +47,7 @@ def join(
                     examples,
                     evaluate,
                     data=(trainer.train_dataset, held_out),
+                    length=trainer.state.max_steps,
                     tokenizer=preprocessor,
                     warnings=warnings,
                 )

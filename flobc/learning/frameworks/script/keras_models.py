@@ -1,0 +1,61 @@
+"""Lists a Keras 3 model's tensors under stable names. Its own names count the layers of the whole process."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from torch import nn
+
+from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
+
+_TORCH_NAMES = {"moving_mean": "running_mean", "moving_variance": "running_var"}
+"""The chain recognises a variance, which must never become negative, by torch's name."""
+_UNSTABLE = re.compile(r"_\d+|\.")
+"""Keras numbers unnamed weights and layers through the whole process. Torch allows no dot in a name."""
+
+
+class KerasModule(nn.Module):
+    """A built Keras model. The tensor ``weights.N.NAME`` is number N of the model's ``weights``.
+
+    **Raises** UsageError if the model is not built.
+    """
+
+    def __init__(self, model: Any) -> None:
+        super().__init__()
+        if not model.built:
+            raise UsageError("The Keras model has no weights yet; begin it with keras.Input, or call it on an example.")
+        self.get_model: Callable[[], Any] = lambda: model  # an attribute would make it a submodule
+        self.weights = nn.ModuleList()
+        for weight in model.weights:
+            name = _TORCH_NAMES.get(weight.name, _UNSTABLE.sub("", weight.name))
+            self._add(name, weight.value, is_trained=weight.trainable)
+        buffers = {buffer: path for layer in list_layers(model) for path, buffer in layer.named_buffers()}
+        for buffer, path in buffers.items():  # of torch modules inside the model
+            self._add(path.rpartition(".")[2], buffer, is_trained=False)
+
+    def _add(self, name: str, tensor: Any, *, is_trained: bool) -> None:
+        holder = nn.Module()
+        (holder.register_parameter if is_trained else holder.register_buffer)(name, tensor)
+        self.weights.append(holder)
+
+
+def list_layers(model: Any) -> list[Any]:
+    """Return a model and all its layers. Torch's ``modules`` misses those in lists, and ``layers`` nested ones."""
+    layers = [model]
+    for layer in layers:
+        for value in vars(layer).values():
+            parts = value if isinstance(value, list) else [value]
+            layers.extend(part for part in parts if is_of_keras(part) and part not in layers)
+    return layers
+
+
+def list_unseeded(model: Any) -> list[Any]:
+    """Return the states of a model's generators that got no seed, and so drew one from Python's generator."""
+    held = (value for layer in list_layers(model) for value in vars(layer).values())
+    generators = (each for each in held if isinstance(each, sys.modules["keras"].random.SeedGenerator))
+    chosen = {id(each.state) for each in generators if each.get_config()["seed"] is not None}
+    return [each for each in model.variables if each.name == "seed_generator_state" and id(each) not in chosen]
