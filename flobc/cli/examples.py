@@ -34,8 +34,12 @@ def _build_tutorial(page: str, *sources: str) -> Example:
 EXAMPLES = {
     "numpy-task": _build_task("a task that needs no extra", "numpy_task.py"),
     "torch-task": _build_task("the smallest task with a torch module", "torch_task.py"),
-    "lightning-task": _build_task("a LightningModule", "lightning_task.py"),
-    "keras-task": Example("a Keras model", ("keras_task.py",), "KERAS_BACKEND=torch flobc run keras_task.py"),
+    "lightning-script": Example(
+        "a Lightning script", ("lightning_script.py",), "flobc run 'script:lightning_script.py {index} {count}'"
+    ),
+    "keras-script": Example(
+        "a Keras script", ("keras_script.py",), "KERAS_BACKEND=torch flobc run 'script:keras_script.py {index} {count}'"
+    ),
     "language-model": _build_task("adapters for a model of the size of GPT-2", "language_model.py"),
     "pretrained-resnet": Example(
         "an experiment that fine-tunes a ResNet-18",

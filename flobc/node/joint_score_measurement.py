@@ -101,6 +101,7 @@ class References:
         is_private = engine.genesis.params.privacy.noise
         settings = engine.task.default_settings if is_private else decode_train_settings(training)
         settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
+        whole_round = settings
         if has_capability(engine.task, ProcessTask) and settings.steps:
             settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
         try:
@@ -108,6 +109,8 @@ class References:
                 sample = sample_evenly(self._shard, min(self._budget, REFERENCE_EXAMPLES), seed)
                 return self._train_once(model, sample, settings, seed)
             direction = _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
+            if settings != whole_round and not direction.any():  # a script's warm-up may begin at the rate 0
+                return _normalize(train_briefly(engine.task, model, self._shard, whole_round, seed)[:trained])
             if settings.optimizer == "sgd" or _has_own_loop(engine.task):
                 return direction
             # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,

@@ -1,5 +1,6 @@
 """A script is a trainer: its library runs its own loop, and FLoBC only hands weights in and out."""
 
+import json
 import os
 import re
 import shlex
@@ -7,6 +8,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -20,6 +22,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.learning.task_api.calls import closing_task
+from flobc.learning.task_api.model_constants import LOOP_LENGTH, digest_text, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.user_code.task_code import validate_same_code
@@ -108,8 +111,11 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     result = run(task=f"script:{SCRIPTS}/classifier.py {library}", rounds=3, steps=4, directory="run", **ALONE)
     assert main(["model", "export", "run", "--out", "model"]) == main(["verify", "model"]) == 0
     card = Path("model/README.md").read_text()
-    assert ("export lacks" in card) == ("lacks the Lightning format" in card) == (library == "lightning")
-    assert "moving average" not in card
+    assert ("only a state dict" in card) == (library != "keras")
+    assert "not of any moving average" in card
+    assert list_model_constants(result.prepared.genesis.model)[LOOP_LENGTH] == digest_text(
+        {"accelerate": "6", "keras": "24"}.get(library, "12")
+    )
 
     with safe_open("alone.safetensors", "np") as alone:
         for tensor, start, stop in result.prepared.task.model_info().layout:
@@ -166,6 +172,62 @@ def test_the_example_learns_despite_an_attacker_and_its_export_verifies():
     assert main(["model", "export", "run", "--out", "model"]) == 0
     assert main(["verify", "model"]) == 0
     assert "sgd" not in Path("model/README.md").read_text().lower()
+
+
+@pytest.mark.parametrize("library", ["lightning", "keras"])
+def test_the_example_of_a_library_learns(library, open_task, python):
+    task, splits, first = open_task(f"script:{EXAMPLE.parents[1]}/{library}_script.py 0 2")
+    vector = task.train(first, splits.validation, replace(STEPS, steps=40), 0).vector
+    accuracy = task.evaluate(vector, splits.validation).accuracy
+    assert accuracy > 0.7
+    if library == "keras":
+        assert {tensor.kind for tensor in task.model_info().tensors} == {"train", "buffer", "variance"}
+        task.save_folder(vector, build_model_spec(task.model_info(), 1024), Path("model"))
+        data = (EXAMPLE.parents[1] / "keras_script.py").read_text().partition("model =")[0]
+        found = "(keras.saving.load_model('model/model.keras').predict(x_val).argmax(1) == y_val).mean()"
+        Path("check.py").write_text(f"{data}assert abs({found} - {accuracy}) < 1e-6")
+        subprocess.run([*python, "check.py", "0", "2"], check=True)
+
+
+def test_a_run_reports_each_site_by_the_scripts_own_metric(capsys):
+    before = """
+loss = options.pop("loss")
+options["evaluate"] = lambda _: dict(loss=loss(model(inputs), labels), dice=index + model[2].bias[0])
+options["metric"], steps = flobc.ChainMetric("dice", True), 4
+"""
+    assert main(["run", write(before), "--rounds", "1", "--steps", "4", "--validators", "1", "--json"]) == 0
+    bias = float(read_endings()[0][2])
+    rows = [
+        (row["site"], row["examples"], row["dice"])
+        for row in json.loads(capsys.readouterr().out.splitlines()[-1])["sites"]
+    ]
+    assert rows == [("trainer 0", 32, pytest.approx(bias)), ("trainer 1", 48, pytest.approx(1 + bias))]
+    assert not list(Path().glob("flobc-script-*"))
+
+
+@pytest.mark.parametrize("samples", [None, 64])
+def test_epochs_of_other_lengths_are_reported_in_a_run_and_by_a_service(samples, caplog):
+    """CHAIN-19"""
+    sampler = f"torch.utils.data.RandomSampler(inputs, num_samples={samples})"
+    name = write(f"options['training'] = torch.utils.data.DataLoader(inputs, 8, sampler={sampler})")
+    genesis = run(task=name, rounds=1, steps=2, validators=1).prepared.genesis
+    with closing_task(task := get_task(name)):
+        task.load_partitions(DataSource(), 2)
+        task.assign_node("trainer", 1, os.environ["FLOBC_LAUNCHER"])
+        validate_same_model(task, genesis)
+    assert caplog.text.count("differ in length") == (0 if samples else 2)
+
+
+def test_a_validator_that_has_run_out_of_batches_never_reaches_the_ending_again(open_task):
+    task, splits, first = open_task(write("steps = 5"))
+    for _ in range(3):
+        task.train(first, splits.validation, STEPS, 0)
+    assert len(read_endings()) == 1
+
+
+def test_a_validator_gets_a_direction_from_a_warm_up_that_begins_at_zero():
+    name = write(each="optimizer.param_groups[0]['lr'] = 0.01 * (step // 6)")
+    assert run(task=name, rounds=1, steps=12, trainers=1, validators=1).updates[0]["score"] > 0.5
 
 
 def test_a_reference_does_not_depend_on_earlier_ones(open_task):
@@ -239,13 +301,14 @@ def test_a_new_optimizer_continues_the_federation(line, open_task):
 def test_each_fit_of_keras_needs_the_line(open_task):
     Path("train.py").write_text("""
 import keras, numpy, flobc
-model = keras.Sequential([keras.Input([1]), keras.layers.Dense(1)])
+model = keras.Sequential([keras.layers.Embedding(2, 2), keras.layers.Flatten(), keras.layers.Dense(1)])
 data = [numpy.ones((2, 1))] * 2
 for stage in range(3):
     model.compile("adam", "mse")
     model.fit(*data, epochs=3, callbacks=[flobc.federate(model, training=2, validation=data)] * (stage < 2))
 """)
     task, splits, first = open_task("script:train.py")
+    assert task.model_info().embeddings == ("weights.0.embeddings",)
     task.train(first, splits.train, STEPS, 0)
     with pytest.raises(UsageError, match="for that loop too"):
         task.train(first, splits.train, STEPS, 0)
@@ -348,13 +411,6 @@ def test_false_metrics_are_refused_before_a_chain_exists(before, sentence, capsy
     assert main(["ops", "genesis", "--task", write(before), "--dir", "chain"]) == 2
     assert re.search(sentence, capsys.readouterr().err)
     assert not Path("chain/genesis").exists()
-
-
-def test_an_export_says_that_it_lacks_the_moving_average(open_task, caplog):
-    task, _, first = open_task(write("import copy; average = copy.deepcopy(model)"))
-    task.save_folder(first, build_model_spec(task.model_info(), 64), Path("model"))
-    assert "moving average" in caplog.text
-    assert "moving average" in Path("model/README.md").read_text()
 
 
 @pytest.fixture

@@ -270,6 +270,9 @@ def test_a_script_runs_in_a_study_as_each_site_chooses(federation, names):
     sites.run(f"flobc study export {study} --out {study} --wait --dir north")
 
     assert sites.ask(f"flobc verify {study}")["studies"][0]["recomputed"] == dict.fromkeys(names, 3)
+    page = " ".join((folder / study / "results.html").read_text().split())
+    assert f"(no interval) in {40 * len(names)} validation examples" in page  # RESULTS-20
+    assert "5 rounds were planned" in page
     weight = load_file(folder / study / "model" / "model.safetensors")["weight"]
     assert weight[1, 0] - weight[0, 0] > 2
     wait_until(lambda: not any((folder / name / "studies" / study).exists() for name in names))

@@ -178,14 +178,11 @@ class ChatTask(DataTask):
             draws_training=draws, draws_evaluation=False, recomputes=False, remembers=True, moving=frozenset()
         )
 
-    def _hook(self, replica: FlatModule, batches: Iterator[Batch]) -> Iterator[Batch]:
-        """Yield the batches. Meanwhile the module computes equal tokens once, unless dropout makes them differ."""
+    def _arrange(self, replica: FlatModule, batches: Iterable[Batch], _per_pass: int) -> Iterator[Batch]:
+        """Yield trimmed batches. Meanwhile the module computes equal tokens once, unless dropout makes them differ."""
         draws = replica.module.training and (self._traits is None or self._traits.draws_training)
         with nullcontext() if draws else computing_distinct_tokens(replica.module):
-            yield from batches
-
-    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
-        return (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
+            yield from (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
 
     def _build_module(self) -> nn.Module:
         tuning = self._tuning

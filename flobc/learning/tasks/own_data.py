@@ -51,6 +51,7 @@ from flobc.learning.data.task_uri import (
     resolve,
 )
 from flobc.learning.frameworks.pytorch.batches import Batch
+from flobc.learning.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.learning.frameworks.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.learning.frameworks.pytorch.objectives import OBJECTIVES, Objective
 from flobc.learning.frameworks.pytorch.reported_metrics import R2, Array, Metrics, Scorer
@@ -214,7 +215,7 @@ class DataTask(TorchTask):
             require_private_encoding(self._options)
         super().require_gradients()
 
-    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
+    def _arrange(self, _replica: FlatModule, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
         if not is_pretrained(self._options.model):
             return batches
         return arrange_batches(batches, TEXTS if has_text(self.get_encoding()) else IMAGES, per_pass)

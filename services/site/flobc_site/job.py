@@ -197,12 +197,7 @@ class Job:
             for sentence in describe_overlap(splits):
                 self._warn("data", sentence)
         with self._examining("training"):
-            validate_same_model(task, self._genesis)
-            constants = dict(task.model_info().constants)
-            if warning := describe_other_clock(task.name, constants, list_model_constants(self._genesis.model)):
-                self._warn("training", warning)
-            source = find_source(self.find_data(TRAIN), self._proposal.seed)
-            rehearse_export(task, self._genesis.task, self._genesis.model, source)
+            self._rehearse(task)
         with self._examining("model"):
             first = self._first
         if (
@@ -226,6 +221,14 @@ class Job:
         if self.plan.trains:
             return self._limit_to_sample(counted, task, splits)
         return counted
+
+    def _rehearse(self, task: Task) -> None:
+        validate_same_model(task, self._genesis)
+        constants = dict(task.model_info().constants)
+        if warning := describe_other_clock(task.name, constants, list_model_constants(self._genesis.model)):
+            self._warn("training", warning)
+        source = find_source(self.find_data(TRAIN), self._proposal.seed)
+        rehearse_export(task, self._genesis.task, self._genesis.model, source)
 
     def _take_step(self, first: Vector) -> int:
         """Train on one batch, and return the number of examples that the task states."""

@@ -27,12 +27,15 @@ class Network(nn.Module):
         self.norm = nn.BatchNorm1d(6)
         self.body = nn.Sequential(nn.Linear(6, 16), nn.Dropout(0.3), nn.Tanh())
         self.head = nn.Linear(16, 2)
+        self.counts = {"calls": 0}
 
     def forward(self, inputs, labels=None):
         logits = self.head(checkpoint(self.body, self.norm(inputs), use_reentrant=False))
         return logits if labels is None else {"loss": cross_entropy(logits, labels), "logits": logits}
 
     def limit(self):
+        self.counts["calls"] += 1  # a warm-up that no library knows
+        self.head.bias.data *= 1 - self.counts["calls"] / 100
         self.head.weight.data.clamp_(-0.2, 0.2)
 
 
@@ -101,13 +104,18 @@ def with_lightning():
             return loss
 
         def validation_step(self, batch):
-            self.log("val_loss", self(*batch)["loss"])
+            self.log_dict({"val_loss": self(*batch)["loss"], "flat": 1.0})
 
         def on_train_batch_start(self, *_):
             self.limit()
+            self.body[0].bias.requires_grad_(self.global_step < 6 or ranks > 1)  # DDP needs all its gradients
 
         def configure_optimizers(self):
-            return tuple([each] for each in build_optimizer(self, 2))
+            optimizer, warm_up = build_optimizer(self, 2)
+            decay = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, self.trainer.estimated_stepping_batches)
+            plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer, "max", 0.7, patience=1)
+            schedules = [{"scheduler": decay, "interval": "step"}, {"scheduler": plateau, "monitor": "flat"}]
+            return [optimizer], [warm_up, *schedules]
 
     model = Module()
     ranks = int(os.environ.get("WORLD_SIZE", "1"))
@@ -116,6 +124,7 @@ def with_lightning():
         devices=ranks,
         max_steps=12,
         accumulate_grad_batches=2,
+        gradient_clip_val=0.5,
         logger=False,
         enable_checkpointing=False,
     )
@@ -129,15 +138,17 @@ def with_keras():
     from keras import layers
 
     keras.utils.set_random_seed(3)
+    hidden = layers.SpectralNormalization(layers.Dense(16, kernel_regularizer="l2"))
     head = layers.Dense(2, "softmax", kernel_constraint=keras.constraints.MaxNorm(0.5))
-    model = keras.Sequential(
-        [keras.Input([6]), layers.BatchNormalization(), layers.Dense(16), layers.Dropout(0.3), head]
-    )
+    model = keras.Sequential([keras.Input([6]), layers.BatchNormalization(), hidden, layers.Dropout(0.3), head])
     rate = keras.optimizers.schedules.CosineDecay(0.002, 12, warmup_target=0.02, warmup_steps=6)
     model.compile(keras.optimizers.Adam(rate, gradient_accumulation_steps=2), "sparse_categorical_crossentropy")
     validation = (features[48:].numpy(), classes[48:].numpy())
     federation = flobc.federate(model, training=train, validation=validation)
-    model.fit(train, epochs=4, validation_data=validation, callbacks=[federation])
+    shrinking = keras.callbacks.LambdaCallback(
+        on_epoch_begin=lambda epoch, _: head.bias.assign(head.bias / (epoch + 1))
+    )
+    model.fit(train, epochs=4, validation_data=validation, callbacks=[shrinking, federation])
     return {str(index): each.value.data for index, each in enumerate(model.weights)}, model.evaluate(*validation)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 
 from flobc.learning.frameworks.pytorch.batches import Batch
-from flobc.learning.frameworks.pytorch.nested_labels import NestedLabels, unwrap_labels
+from flobc.learning.frameworks.pytorch.nested_labels import NestedLabels, map_tensors, unwrap_labels
 
 _LIMIT_BYTES = 1 << 25
 """A twentieth of a process that has loaded torch, so that its memory hardly depends on the size of the data."""
@@ -58,9 +58,7 @@ def copy_batch(batch: Batch) -> Batch:
 def _copy(value: Any) -> Any:
     if isinstance(value, NestedLabels):
         return replace(value, value=_copy(value.value))
-    if isinstance(value, Mapping):
-        return {name: _copy(each) for name, each in value.items()}
-    return value.clone() if isinstance(value, Tensor) else type(value)(map(_copy, value))
+    return map_tensors(value, Tensor.clone)
 
 
 def _measure(value: Any) -> float:

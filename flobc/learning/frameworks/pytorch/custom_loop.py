@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import wraps
 from typing import Any, TypeVar
 
@@ -53,9 +52,8 @@ def validate_loop(module: nn.Module, train_model: TrainModel | None) -> None:
         warn_once(f"{name} trains with the task's loss and settings; to use its training_step, write a train_model.")
 
 
-@contextmanager
-def lending(replica: FlatModule) -> Iterator[None]:
-    """Context manager: let a loop change the module of ``replica``, and read the result into the replica's vector.
+def run_loop(loop: TrainModel, replica: FlatModule, batches: Batches, settings: TrainSettings) -> None:
+    """Let a loop change the module of ``replica``, and read the result into the replica's vector.
 
     The loop may draw random numbers, so other trainings that draw wait until it ends. It may also freeze weights.
 
@@ -72,7 +70,7 @@ def lending(replica: FlatModule) -> Iterator[None]:
         )
     try:
         with replica.drawing():
-            yield
+            loop(replica.module, batches, settings)
         has_unfrozen = any(parameter.requires_grad and not before for parameter, before in learnt.items())
     finally:
         for parameter, needs_gradient in learnt.items():

@@ -11,7 +11,7 @@ import copy
 import logging
 import tempfile
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -113,7 +113,7 @@ class ModelExporter:
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
         """Return a certified model as a safetensors file, which a module of ``build_model`` can load."""
-        return encode_module(self._restore_shared(vector, model))
+        return encode_state(self._restore_shared(vector, model).state_dict())
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model into a folder, and check a transformers model there. **Raises** UsageError."""
@@ -303,11 +303,10 @@ def _size_layers(module: nn.Module, spec: ModelSpec) -> None:
     module.load_state_dict(state, strict=False)
 
 
-def encode_module(module: nn.Module) -> bytes:
-    """Return the module's state dict as a safetensors file. A tied tensor appears under each of its names."""
+def encode_state(state: Mapping[str, Any]) -> bytes:
+    """Return a state dict as a safetensors file. A tied tensor appears under each of its names."""
     from safetensors.torch import save  # noqa: PLC0415 - not needed to learn
 
-    state = module.state_dict()
     return save(
         {
             name: get_local(tensor).to("cpu", copy=True).contiguous()
@@ -323,4 +322,4 @@ def _save_other(module: nn.Module, directory: Path) -> None:
     if callable(save):
         save(directory)
     if not callable(save) or has_adapter(module):
-        (directory / "model.safetensors").write_bytes(encode_module(module))
+        (directory / "model.safetensors").write_bytes(encode_state(module.state_dict()))

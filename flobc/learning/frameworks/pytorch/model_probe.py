@@ -117,17 +117,13 @@ def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
         moving=moving,
         set_up=next(iter(resized + once), None),
         has_dropout=bool(dropouts),
-        is_plain=_is_plain(module),
+        is_plain=not list_sharded(module) and list_devices(module) == {get_device()},
     )
 
 
 def _switch_off_dropout(module: nn.Module) -> list[nn.Dropout]:
     """Put a trial module's dropout layers in evaluation mode, to see whether anything else draws. Return them."""
     return [part.eval() for part in list_dropouts(module)]
-
-
-def _is_plain(module: nn.Module) -> bool:
-    return not list_sharded(module) and list_devices(module) == {get_device()}
 
 
 def _runs_again(loss: Tensor) -> bool:

@@ -34,8 +34,8 @@ from flobc.learning.frameworks.pytorch.batches import (
 from flobc.learning.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.learning.frameworks.pytorch.custom_loop import (
     TrainModel,
-    lending,
     refusing_loop_options,
+    run_loop,
     validate_loop,
 )
 from flobc.learning.frameworks.pytorch.dataset_adapters import call_loader
@@ -257,9 +257,6 @@ class TorchTask:
             self._frozen = {}
             self._factory.release()
 
-    def _build_placed(self) -> nn.Module:
-        return place_module(self._factory.build(seed=0))
-
     def describe_with(self, source: DataSource) -> None:
         """Set the data source for ``model_info``, which fails if it needs examples and finds none."""
         with self._lock:
@@ -334,8 +331,8 @@ class TorchTask:
         replica = self._replica(vector, examples, seed)
         source = self._open(examples, replica.flat.device, replica.dtype, seed)
         replica.module.train()
-        with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed), lending(replica):
-            loop(replica.module, Batches(source, settings, get_public_seed(seed)), settings)
+        with replica.seeded(_choose_noise_seed(seed), draws=True), mixing_seeds(seed):
+            run_loop(loop, replica, Batches(source, settings, get_public_seed(seed)), settings)
         return TrainResult(replica.read(), len(examples), math.nan)
 
     def _train(
@@ -357,7 +354,7 @@ class TorchTask:
         is_repeated = traits.has_dropout and isinstance(seed, SecretSeed)
         masks = seeding_dropout(replica.module, get_public_seed(seed)) if is_repeated else nullcontext()
         with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
-            arranged = self._arrange(batches.select(), len(examples) // settings.batch_size)
+            arranged = self._arrange(replica, batches.select(), len(examples) // settings.batch_size)
             loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
         if settings.batch_size == 1 and settings.round == settings.first_round and abs(loss) < _NO_LOSS:
             logger.warning("The loss of each single example is 0; if it compares examples, raise --batch-size.")
@@ -402,7 +399,7 @@ class TorchTask:
             found = compute_label_range(part, labels.cpu().numpy(), get_ignored(self._objective))
             validate_labels(self._objective, self._meaning, found)
 
-    def _arrange(self, batches: Iterable[Batch], _per_pass: int) -> Iterable[Batch]:
+    def _arrange(self, _replica: FlatModule, batches: Iterable[Batch], _per_pass: int) -> Iterable[Batch]:
         """Return the same examples in the form that the model computes fastest. A pass has ``_per_pass`` batches."""
         return batches
 
@@ -563,7 +560,8 @@ class TorchTask:
             traits = self._find_traits(examples)
             replica.module.eval()
             parts = self._split(examples, replica, for_statistics=judged and normalise_by_examples(replica.module))
-            arranged = parts if in_order else self._arrange(parts, len(examples) // self.default_settings.batch_size)
+            per_pass = len(examples) // self.default_settings.batch_size
+            arranged = parts if in_order else self._arrange(replica, parts, per_pass)
             if self.inferer is not None:
                 arranged = (replace(part, inferer=self.inferer) for part in arranged)
             seeded = replica.seeded(EVALUATION_SEED, traits.draws_evaluation)
@@ -617,7 +615,7 @@ class TorchTask:
         """Train each vector on its own shard, all in one pass if that is faster."""
         results = None
         # Clipping the gradient of a stack would use one norm for all its models together.
-        plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
+        plain = not settings.clip_norm and settings.autocast == "none"
         if len(vectors) > 1 and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
             public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
             results = self._ensemble().train_many(vectors, shards, settings, public, self._objective.loss)
@@ -799,7 +797,7 @@ class TorchTask:
             validate_gradient(loss)
             return loss
 
-        traits = probe(self._build_placed, compute_loss)
+        traits = probe(lambda: place_module(self._factory.build(seed=0)), compute_loss)
         self._factory.stop_sharing(traits.moving)
         if traits.set_up is not None:
             raise UsageError(

@@ -10,11 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import safetensors.torch
 import torch
 from torch import Tensor, nn
 
 from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.export import encode_state
 from flobc.learning.frameworks.pytorch.huggingface_export import check_folder, digest_files, save_model
 from flobc.learning.frameworks.pytorch.huggingface_files import build_probe_inputs, has_adapter, is_of_transformers
 from flobc.learning.frameworks.pytorch.output_comparison import HALF_TOLERANCE, list_constants, observe
@@ -51,8 +51,7 @@ class Export:
     def save_file(self, directory: Path) -> None:
         """Write the state dict. A tied tensor appears under each of its names."""
         if state := self._weights.gather_state():
-            tensors = {name: tensor.clone().contiguous() for name, tensor in state.items()}
-            safetensors.torch.save_file(tensors, directory / MODEL_FILE)
+            (directory / MODEL_FILE).write_bytes(encode_state(state))
 
     def save_folder(self, directory: Path) -> None:
         """Write the format of the model's library. **Raises** UsageError if that loads as another model."""

@@ -9,7 +9,6 @@ from typing import Any
 
 from torch import nn
 
-from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.model_factory import is_of_keras
 
 _TORCH_NAMES = {"moving_mean": "running_mean", "moving_variance": "running_var"}
@@ -19,15 +18,10 @@ _UNSTABLE = re.compile(r"_\d+|\.")
 
 
 class KerasModule(nn.Module):
-    """A built Keras model. The tensor ``weights.N.NAME`` is number N of the model's ``weights``.
-
-    **Raises** UsageError if the model is not built.
-    """
+    """A built Keras model. The tensor ``weights.N.NAME`` is number N of the model's ``weights``."""
 
     def __init__(self, model: Any) -> None:
         super().__init__()
-        if not model.built:
-            raise UsageError("The Keras model has no weights yet; begin it with keras.Input, or call it on an example.")
         self.get_model: Callable[[], Any] = lambda: model  # an attribute would make it a submodule
         self.weights = nn.ModuleList()
         for weight in model.weights:

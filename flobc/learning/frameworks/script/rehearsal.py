@@ -49,7 +49,8 @@ def validate_split(name: str, trainer: Description, validator: Description) -> N
         return
     raise UsageError(
         f"The trainer and the validator of {name} hold out different examples, so the validator may score on training "
-        "data; split the data with a fixed seed, such as numpy.random.default_rng(0), and alike for both roles."
+        "data; split the data alike for both roles, with a fixed seed, such as numpy.random.default_rng(0), "
+        "and draw any random validation patches in the main process, not in workers."
     )
 
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
@@ -124,7 +124,7 @@ class ScriptTask:
         self._description: Description | None = None
         self._first: Vector | None = None
         self._by_parameter: tuple[Description, Vector] | None = None
-        self._warned: set[str] = set()
+        self._warn_once = cache(partial(logger.warning, "%s"))
         self._have_rates_differed = False
 
     def suggest_settings(self, trainers: int) -> Suggestions:
@@ -564,11 +564,6 @@ class ScriptTask:
                 "the outputs depend on them, each site computes another model; take such values from "
                 "flobc.common_statistics."
             )
-
-    def _warn_once(self, sentence: str) -> None:
-        if sentence not in self._warned:
-            self._warned.add(sentence)
-            logger.warning("%s", sentence)
 
     def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:
         process = node.process = self._launch(node, seeding)

@@ -34,8 +34,8 @@ def gpu(request, monkeypatch):
         yield torch.device("meta")
 
 
-def define_model(first, last, seen, base=nn.Module):
-    class Model(base):
+def define_model(first, last, seen):
+    class Model(nn.Module):
         def __init__(self):
             super().__init__()
             self.body = nn.Sequential(nn.Linear(4, 4).requires_grad_(False), nn.Linear(4, 4)).to(first)
@@ -60,10 +60,9 @@ def train_model(model, batches, settings):
 def learn(build, examples=TABLE, **options):
     """Return the weights and the test results of two rounds, as one array."""
     task = TorchTask("placed", build, lambda _: Splits(examples, examples, examples), SETTINGS, **options)
-    vector, state, results = task.initial_vector(0), b"", []
+    vector, results = task.initial_vector(0), []
     for seed in range(2):
-        trained, state = task.train_with_state(vector, examples, SETTINGS, seed, state)
-        vector = trained.vector
+        vector = task.train(vector, examples, SETTINGS, seed).vector
         results += [each.loss for each in task.evaluate_many([vector, vector / 2], examples)]
         results += task.measure(vector, examples).values()
     task.list_advice(vector, examples)
@@ -83,22 +82,6 @@ def test_a_model_is_moved_only_if_its_builder_uses_no_gpu(gpu, built, node, loop
     places, seen = tuple(map(devices.get, built.split())), set()
     np.testing.assert_allclose(learn(define_model(*places, seen), examples, train_model=loop), expected, atol=1e-4)
     assert seen == {places if "gpu" in built else (devices[node],) * 2}
-
-
-@pytest.mark.slow
-def test_lightning_leaves_a_model_on_its_two_devices(gpu):
-    class Steps(import_module("lightning").LightningModule):
-        def training_step(self, batch):
-            return nn.functional.cross_entropy(self(batch[0]).cpu(), batch[1])
-
-        def configure_optimizers(self):
-            return torch.optim.SGD(self.parameters(), 0.1, momentum=0.9)
-
-    seen = set()
-    options = {"fit_options": {"gradient_clip_val": None}}
-    found = learn(define_model("cpu", gpu, seen, Steps), **options)
-    np.testing.assert_allclose(found, learn(define_model("cpu", "cpu", set(), Steps), **options), atol=1e-4)
-    assert seen == {(torch.device("cpu"), gpu)}
 
 
 def test_invalid_gpu_number():

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections import defaultdict
 from itertools import product
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -16,17 +17,20 @@ from pytest import approx  # noqa: PT013
 from sklearn import metrics
 from torch import nn
 
-from flobc import DataSource, Examples, Splits, TorchTask, get_task
+from flobc import DataSource, Evaluation, Examples, Splits, TorchTask, get_task
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import read_table
 from flobc.learning.data.disclosure import protect_encoding
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import TaskUri
+from flobc.protocol.chain_metric import ACCURACY
+from flobc.studies.page.results_page import PAGE, write_page
 from flobc.studies.results.cohort import describe_numbers
 from flobc.studies.results.disclosure import release, suppress_cells
 from flobc.studies.results.figures import Cell, Flow, SiteFigures, parse_figures
-from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_site, read_origin
+from flobc.studies.results.measuring import Alone, SiteData, describe_site, measure_script, measure_site, read_origin
+from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.results.rounding import round_performance
 from tests.support.simulated_patients import draw_figures
 
@@ -283,3 +287,25 @@ def test_a_sample_has_its_own_patients_and_events(tmp_path):
     task, splits, vector = load(tmp_path, columns, group_by="id")
     rows = np.array([0, 1, 5, 10, 98, 99])
     assert SiteData(splits, *read_origin(task)).count_sample(task, vector, rows) == (4, (3, 1))
+
+
+@pytest.mark.parametrize(
+    ("trained", "validated", "value", "expected"),
+    [
+        (50, 13, 0.8765, "The accuracy was 0.880 (no interval) in 26 validation examples at 2 sites"),
+        (50, 12, 0.8765, "withheld: too few patients"),
+        (4, 13, 0.8765, "withheld: too few patients"),
+        (50, 13, np.nan, "define no metric"),
+    ],
+)
+def test_a_scripts_metric_leaves_rounded_and_only_for_enough_examples(trained, validated, value, expected, tmp_path):
+    """RESULTS-20"""
+    task = SimpleNamespace(evaluate=lambda *_: Evaluation(1.0, value, validated))
+    exact = measure_script(task, Examples([[1]], [0]), np.zeros(1), metric=ACCURACY, trained=trained, min_patients=5)
+    figures = parse_figures(release(exact, 5, b"").model_dump_json())
+    write_page(Results("own", "", "training", (SiteResult("a", figures), SiteResult("b", figures))), tmp_path)
+    page = (tmp_path / PAGE).read_text()
+    assert expected in page
+    assert ("also chose the model" in page) == bool(figures.performance)
+    assert "bootstrap" not in page
+    assert "test patients" not in page
