@@ -113,9 +113,9 @@ def test_three_rounds_give_the_weights_of_the_librarys_uninterrupted_training(li
     card = Path("model/README.md").read_text()
     assert ("only a state dict" in card) == (library != "keras")
     assert "not of any moving average" in card
-    assert list_model_constants(result.prepared.genesis.model)[LOOP_LENGTH] == digest_text(
-        {"accelerate": "6", "keras": "24"}.get(library, "12")
-    )
+    constants = list_model_constants(result.prepared.genesis.model)
+    assert "last_loss" not in constants
+    assert constants[LOOP_LENGTH] == digest_text({"accelerate": "6", "keras": "24"}.get(library, "12"))
 
     with safe_open("alone.safetensors", "np") as alone:
         for tensor, start, stop in result.prepared.task.model_info().layout:

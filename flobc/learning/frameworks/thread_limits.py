@@ -18,9 +18,7 @@ def limit_threads() -> None:
     A task that uses torch imports it in its own module, so it is loaded before any worker starts.
     """
     if "torch" in sys.modules:
-        from flobc.learning.frameworks.pytorch.determinism import single_threaded  # noqa: PLC0415
-
-        single_threaded()
+        sys.modules["torch"].set_num_threads(1)
 
 
 @contextmanager
@@ -29,10 +27,12 @@ def limited_threads() -> Iterator[None]:
     if "torch" not in sys.modules:
         yield
         return
-    from flobc.learning.frameworks.pytorch.determinism import one_thread  # noqa: PLC0415
-
-    with one_thread():
+    threads = sys.modules["torch"].get_num_threads()
+    limit_threads()
+    try:
         yield
+    finally:
+        sys.modules["torch"].set_num_threads(threads)
 
 
 def prepare_worker() -> None:

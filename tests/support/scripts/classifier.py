@@ -104,7 +104,8 @@ def with_lightning():
             return loss
 
         def validation_step(self, batch):
-            self.log_dict({"val_loss": self(*batch)["loss"], "flat": 1.0})
+            self.last_loss = self(*batch)["loss"]
+            self.log_dict({"val_loss": self.last_loss, "flat": 1.0})
 
         def on_train_batch_start(self, *_):
             self.limit()

@@ -8,8 +8,8 @@ state of its own sequence, and restores them afterwards. This works for every op
 Models that draw no random numbers run in parallel and never wait.
 :func:`~flobc.learning.frameworks.pytorch.model_probe.probe` finds out whether a model draws any.
 
-The result of a sum depends on how many threads compute it. So a worker pool for training calls :func:`single_threaded`
-in each worker.
+The result of a sum depends on how many threads compute it. So each worker calls
+:func:`~flobc.learning.frameworks.thread_limits.limit_threads`.
 """
 
 from __future__ import annotations
@@ -40,25 +40,6 @@ from flobc.learning.task_api.seed_calls import GENERATOR_LOCK
 AnyGenerator = torch.Generator | random.Random | np.random.RandomState | np.random.Generator
 EVALUATION_SEED = 0x5C02E
 """Every evaluation draws the same random numbers, so that the losses of two models are comparable."""
-
-
-def single_threaded() -> None:
-    """Make torch compute in the calling thread alone, without further threads.
-
-    Use it as the initializer of a worker pool.
-    """
-    torch.set_num_threads(1)
-
-
-@contextmanager
-def one_thread() -> Iterator[None]:
-    """Context manager: make torch use one thread, and restore the number of threads afterwards."""
-    threads = torch.get_num_threads()
-    single_threaded()
-    try:
-        yield
-    finally:
-        torch.set_num_threads(threads)
 
 
 def build_generator(seed: int, device: torch.device | str = "cpu") -> torch.Generator:

@@ -30,9 +30,10 @@ from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import release_freed_memory
-from flobc.learning.frameworks.pytorch.determinism import AnyGenerator, one_thread, own_randomness
+from flobc.learning.frameworks.pytorch.determinism import AnyGenerator, own_randomness
 from flobc.learning.frameworks.pytorch.placement import get_local, list_sharded, place_module, validate_single_rank
 from flobc.learning.frameworks.pytorch.running_statistics import list_statistics
+from flobc.learning.frameworks.thread_limits import limited_threads
 from flobc.learning.privacy.default_generators import derive_child_seed, list_torch_generators, seed_generator
 from flobc.learning.task_api.dataset_seeds import describe_state
 from flobc.learning.task_api.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
@@ -125,7 +126,7 @@ class ModelFactory:
 
     def _build(self, seed: int, dry_run: DryRun | None, *, shares: bool) -> nn.Module:
         # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
-        with own_randomness(seed), one_thread():
+        with own_randomness(seed), limited_threads():
             if self._pattern is not None:
                 return self._copy(self._pattern, shares=shares)
             try:

@@ -97,6 +97,7 @@ class Exchange:
     def __init__(self, folder: Path) -> None:
         self.metric: ChainMetric | None = None
         self.trainers: WeakSet[Any] = WeakSet()  # those that have the callback
+        self.varying: set[str] = set()  # attributes of the model that sites need not share
         self._folder = folder
         self._training = Request(action="train")
         self._rates: list[float] = []  # one for each step of this training
@@ -205,7 +206,8 @@ class Exchange:
             digests[VOCABULARY] = digest_text(repr(sorted(loop.tokenizer.get_vocab().items())))
         if loop.length:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
-        return digests | self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
+        digests |= self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
+        return {name: digest for name, digest in digests.items() if name not in self.varying}
 
     def _claim_folder(self) -> None:
         try:

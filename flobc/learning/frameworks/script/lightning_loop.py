@@ -9,6 +9,7 @@ from importlib import import_module
 from typing import Any
 
 from flobc.errors import UsageError
+from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
 from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation
 from flobc.learning.frameworks.script.exchange import OWN_RANKS, Exchange, Loop
 
@@ -22,7 +23,11 @@ def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: 
     hooks = _Hooks(exchange, lightning.__name__, training, validation)
     trainer.callbacks.append(
         lightning.callbacks.LambdaCallback(
-            on_train_start=hooks.begin, on_train_batch_end=hooks.count, on_train_end=hooks.end
+            on_sanity_check_start=hooks.compare,
+            on_sanity_check_end=hooks.compare,
+            on_train_start=hooks.begin,
+            on_train_batch_end=hooks.count,
+            on_train_end=hooks.end,
         )
     )
 
@@ -36,6 +41,11 @@ class _Hooks:
         self._training = training
         self._validation = validation
         self._step = 0
+        self._changed: set[tuple[str, bytes]] = set()
+
+    def compare(self, _trainer: Any, module: Any) -> None:
+        """Called before and after the sanity check. What it leaves in the module, such as a score, is no constant."""
+        self._changed ^= set(digest_unsaved(module, with_floats=True).items())
 
     def begin(self, trainer: Any, module: Any) -> None:
         loader = trainer.val_dataloaders if self._validation is None else self._validation
@@ -44,6 +54,7 @@ class _Hooks:
         examples = count_examples(trainer.train_dataloader if self._training is None else self._training, "training")
         self._step = trainer.global_step
         evaluate = partial(_validate, import_module(self._package), trainer, loader)
+        self._exchange.varying = {name for name, _ in self._changed}
         data = (trainer.train_dataloader, loader)
         length = trainer.estimated_stepping_batches
         self._exchange.begin(Loop(trainer.model, trainer.optimizers, examples, evaluate, data=data, length=length))

@@ -551,7 +551,8 @@ class ScriptTask:
         if name := _find_difference(its.tensors, first.tensors):
             raise UsageError(
                 f"The tensor {name} in {self._name_node(node)} has another shape, type or frozen value than in the "
-                "chain's model; build the same model for all data, with flobc.common_classes or common_statistics."
+                "chain's model; build it from the same configuration at all sites, and take what depends on the data "
+                "from flobc.common_classes or common_statistics."
             )
         if names := _list_differences(dict(its.files), dict(first.files)):
             raise UsageError(

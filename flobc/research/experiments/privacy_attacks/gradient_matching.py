@@ -8,9 +8,10 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from flobc.learning.frameworks.pytorch.determinism import build_generator, one_thread
+from flobc.learning.frameworks.pytorch.determinism import build_generator
 from flobc.learning.frameworks.pytorch.objectives import find_scores
 from flobc.learning.frameworks.pytorch.training import build_optimizer
+from flobc.learning.frameworks.thread_limits import limited_threads
 from flobc.learning.task_api.task import TrainSettings
 from flobc.protocol.genesis import place_tensors
 from flobc.research.experiments.privacy_attacks.base import BackgroundKnowledge, ObservedChange, flatten
@@ -45,7 +46,7 @@ def invert_gradient(change: ObservedChange, background: BackgroundKnowledge) -> 
     )
     low = likely.min()
     high = likely.max()
-    with one_thread():  # the tensors are small, so more threads would only wait for each other
+    with limited_threads():  # the tensors are small, so more threads would only wait for each other
         for rate, steps in _PHASES:
             gradient = torch.zeros_like(images)
             optimizer = build_optimizer([images], [gradient], TrainSettings(optimizer="adam", learning_rate=rate))

@@ -15,9 +15,10 @@ from torch.nn.utils import parametrizations, prune
 from torch.utils.checkpoint import checkpoint
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness, single_threaded
+from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_randomness
 from flobc.learning.frameworks.pytorch.model_factory import find_dtype
 from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec
 from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
 
@@ -26,7 +27,7 @@ SETTINGS = TrainSettings(learning_rate=0.1, batch_size=8, epochs=1)
 
 @pytest.fixture(autouse=True)
 def _one_thread():
-    single_threaded()
+    limit_threads()
 
 
 def build_examples(count=40):
@@ -302,7 +303,7 @@ def test_results_depend_on_no_earlier_call_and_no_thread(name):
         return trained.vector.tobytes(), trained.loss, task.evaluate(trained.vector, examples)
 
     alone = [work(seed) for seed in range(6)]
-    with ThreadPoolExecutor(3, initializer=single_threaded) as pool:
+    with ThreadPoolExecutor(3, initializer=limit_threads) as pool:
         assert list(pool.map(work, range(6))) == alone
     fresh = other.train(start, examples, SETTINGS, 5)
     assert fresh.vector.tobytes() == alone[5][0]

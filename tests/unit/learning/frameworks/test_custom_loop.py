@@ -14,8 +14,8 @@ from torch.nn.functional import cross_entropy
 from flobc import run
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.frameworks.pytorch.determinism import single_threaded
 from flobc.learning.frameworks.pytorch.task import TorchTask
+from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
 from flobc.learning.task_api.task import Evaluation, Examples, TrainResult, TrainSettings
@@ -26,7 +26,7 @@ SETTINGS = TrainSettings(learning_rate=0.01, batch_size=16, epochs=2)
 
 @pytest.fixture(autouse=True)
 def _one_thread():
-    single_threaded()
+    limit_threads()
 
 
 def load(source):

@@ -11,9 +11,10 @@ from flobc import run
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
 from flobc.learning.frameworks.huggingface import build_hugging_face_task, tokenize
-from flobc.learning.frameworks.pytorch.determinism import own_randomness, single_threaded
+from flobc.learning.frameworks.pytorch.determinism import own_randomness
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.frameworks.tensor_files import compare_tensors
+from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.task_api.task import DataSource, Examples, Splits, TrainSettings
 from tests.support.pretrained import SMALL, write_bert
@@ -26,7 +27,7 @@ WORDS = ("good", "fine", "bad", "poor", "film", "plot", "scene", "story")
 
 @pytest.fixture(autouse=True)
 def _one_thread():
-    single_threaded()
+    limit_threads()
 
 
 @pytest.fixture(scope="module")

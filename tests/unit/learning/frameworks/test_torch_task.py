@@ -22,12 +22,12 @@ from flobc.learning.frameworks.pytorch.determinism import (
     GeneratorStates,
     build_generator,
     own_randomness,
-    single_threaded,
 )
 from flobc.learning.frameworks.pytorch.device import get_device, set_device
 from flobc.learning.frameworks.pytorch.model_factory import describe_module
 from flobc.learning.frameworks.pytorch.task import Objective, TorchTask
 from flobc.learning.frameworks.pytorch.training import build_optimizer
+from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.model_spec import build_model_spec
 from flobc.learning.task_api.task import DataSource, Examples, Splits, Task, TrainSettings
 from flobc.learning.tasks import get_task
@@ -44,7 +44,7 @@ SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.01, batch_size=16, ep
 
 @pytest.fixture(autouse=True)
 def _one_thread():
-    single_threaded()
+    limit_threads()
 
 
 def unavailable(source):
@@ -123,7 +123,7 @@ def test_threads_do_not_disturb_each_other(name):
         return task.train(start, examples, SETTINGS, seed).vector.tobytes()
 
     alone = [train(seed) for seed in range(8)]
-    with ThreadPoolExecutor(2, initializer=single_threaded) as pool:
+    with ThreadPoolExecutor(2, initializer=limit_threads) as pool:
         together = list(pool.map(train, range(8)))
     assert together == alone
 
@@ -141,14 +141,14 @@ def test_training_leaves_the_global_generator_alone():
 
 @pytest.mark.slow
 def test_thread_settings_of_the_process_do_not_matter():
-    """With single_threaded(), OMP_NUM_THREADS changes no byte."""
+    """With limit_threads(), OMP_NUM_THREADS changes no byte."""
     task = get_task("digits")
     part = task.load(DataSource()).train[:64]
     here = hashlib.sha256(task.train(task.initial_vector(0), part, task.default_settings, 1).vector).hexdigest()
     script = (
-        "import hashlib; from flobc.learning.frameworks.pytorch.determinism import single_threaded;"
+        "import hashlib, torch; from flobc.learning.frameworks.thread_limits import limit_threads;"
         "from flobc.learning.task_api.task import DataSource; from flobc.learning.tasks import get_task;"
-        "single_threaded(); task = get_task('digits');"
+        "limit_threads(); task = get_task('digits');"
         "part = task.load(DataSource()).train[:64];"
         "print(hashlib.sha256(task.train(task.initial_vector(0), part, task.default_settings, 1).vector).hexdigest())"
     )

@@ -13,8 +13,8 @@ from torch import Tensor, nn
 
 from examples.numpy_task import task as numpy_task
 from flobc.errors import DataError, UsageError
-from flobc.learning.frameworks.pytorch.determinism import single_threaded
 from flobc.learning.frameworks.pytorch.task import Objective, TorchTask
+from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.calls import evaluate_many, prefers_many, train_many
 from flobc.learning.task_api.capabilities import BatchedTask, has_capability
 from flobc.learning.task_api.task import (
@@ -95,7 +95,7 @@ TASKS = {name: TorchTask(name, build, unavailable) for name, build in (TOGETHER 
 
 @pytest.fixture(autouse=True)
 def _one_thread() -> None:
-    single_threaded()
+    limit_threads()
 
 
 def build_shard(count: int, seed: int) -> Examples:

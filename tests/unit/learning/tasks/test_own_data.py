@@ -17,7 +17,7 @@ from flobc.learning.data.loader import DataOptions, count_groups, load_own, spli
 from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME
-from flobc.learning.frameworks.pytorch.determinism import single_threaded
+from flobc.learning.frameworks.thread_limits import limit_threads
 from flobc.learning.task_api.calls import measure
 from flobc.learning.task_api.task import DataSource
 from flobc.learning.tasks import get_task
@@ -28,7 +28,7 @@ from tests.support.settings import make_settings
 @pytest.fixture(autouse=True)
 def one_thread():
     """Several threads would wait for each other on a busy machine."""
-    single_threaded()
+    limit_threads()
 
 
 def write(path, header, rows):
