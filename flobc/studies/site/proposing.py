@@ -14,6 +14,7 @@ from flobc.config.parameters import Given
 from flobc.errors import UsageError
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.script.common_values import require_public
+from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.user_code.task_code import COMMON_SUFFIX, find_task_code
 from flobc.learning.user_code.task_names import SCRIPT, split_flower_name, split_script_name
 from flobc.preparation.genesis_builder import FEWEST_HIDING, build_genesis, warn_of_single_step
@@ -91,6 +92,9 @@ def build_proposal(
     with _entering_task(task, terms.dataset, schema, sample) as (name, data):
         fixed = {"task": name, "data_dir": data, "trainers": len(counted), "sync": "bsp", "min_updates": min_sites}
         settings, loaded = resolve({**_inherit(origin), **given, **fixed}, purpose="study")
+        can_compare = not has_capability(loaded, PartitionedTask)
+        if terms.compare_alone and not can_compare:
+            raise UsageError(f"{loaded.name} shows no test examples to compare on; leave --compare-alone out.")
         genesis, _ = build_genesis(settings, loaded, (), ())
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(name)
@@ -115,7 +119,7 @@ def build_proposal(
         sizes={} if terms.sizes is None else {**approved, **terms.sizes},
         known_to_differ=terms.known_to_differ,
         held_out=terms.held_out,
-        compare_alone=terms.is_training and (terms.compare_alone or is_cheap_alone(genesis.model)),
+        compare_alone=terms.is_training and can_compare and (terms.compare_alone or is_cheap_alone(genesis.model)),
         keep_updates=terms.keep_updates,
     )
     return proposal if origin is None else start_from(proposal, origin)

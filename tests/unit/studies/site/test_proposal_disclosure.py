@@ -225,3 +225,11 @@ def test_invalid_common_values_of_an_earlier_run(tmp_path):
     add_pooled(common, [CommonValues(classes={"diagnoses": ["flu", "kuru"]})])
     with pytest.raises(UsageError, match="may come from private data"):
         build_proposal(FEDERATION.newest, Terms("risk", "Test", "patients", 1000), f"script:{script}", {}, Sample())
+
+
+def test_invalid_comparison_with_a_script_alone(tmp_path):
+    script = tmp_path / "train.py"
+    script.write_text("import flobc\nflobc.federate\n")
+    terms = Terms("risk", "Test", "patients", 1000, compare_alone=True)
+    with pytest.raises(UsageError, match="leave --compare-alone out"):
+        build_proposal(FEDERATION.newest, terms, f"script:{script}", {}, Sample())
