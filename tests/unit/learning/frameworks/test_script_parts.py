@@ -62,6 +62,7 @@ def test_keras_counts_examples_and_neither_inputs_nor_batches(monkeypatch):
     for validation in (([rows, rows], [rows, rows]), Batches()):
         callback = join(exchange := Mock(), model, training=[rows[:7], rows[:7]], validation=validation)
         callback.set_model(model)
+        callback.set_params({"epochs": 1, "steps": None})
         callback.on_train_begin()
         [loop] = exchange.begin.call_args.args
         assert (loop.examples, loop.evaluate()[1:]) == (7, (10, 10))
