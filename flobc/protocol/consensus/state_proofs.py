@@ -30,7 +30,7 @@ class StateLeaf:
     """What the state has about the key of a trainer or of an invitation. The last leaf has no ``next_key``.
 
     ``drawn`` has the bases for which the trainer is in the sample. The other fields are as in ``CoreState``, but
-    ``known`` and ``pending`` have only the updates from its newest base.
+    ``known`` has only its newest and its newest acceptable update, and ``pending`` only the newest (AGG-15).
     """
 
     key: Key
@@ -40,7 +40,7 @@ class StateLeaf:
     invitations: U32 | None
     drawn: tuple[U64, ...]
     known: dict[bytes, KnownHeader]
-    pending: tuple[PendingUpdate, ...]
+    pending: PendingUpdate | None
 
 
 @dataclass(frozen=True)
@@ -102,20 +102,14 @@ def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
     for base, sample in sorted(core.samples.items()):
         for key in sample:
             drawn[key].append(base)
-    known: dict[bytes, dict[bytes, KnownHeader]] = defaultdict(dict)
-    newest: dict[bytes, int] = defaultdict(int)
-    for header in core.known.values():
-        newest[header.trainer] = max(newest[header.trainer], header.base_height)
-    for identity, header in core.known.items():
-        if header.base_height == newest[header.trainer]:
-            known[header.trainer][identity] = header
-    pending: dict[bytes, list[PendingUpdate]] = defaultdict(list)
-    for _, item in sorted(core.pending.items()):
-        if item.header.base_height == newest[item.header.trainer]:
-            pending[item.header.trainer].append(item)
+    identities = sorted(core.known.items())
+    newest = {header.trainer: identity for identity, header in identities}
+    accepted = {header.trainer: identity for identity, header in identities if header.accepted_height is not None}
     for key, next_key in zip(keys, (*keys[1:], None), strict=True):
         standing = (core.trainers.get(key), core.removed.get(key), core.invitations.get(key))
-        yield StateLeaf(key, next_key, *standing, tuple(drawn[key]), known[key], tuple(pending[key]))
+        known = {each[key]: core.known[each[key]] for each in (newest, accepted) if key in each}
+        pending = core.pending.get(known[newest[key]].update) if known else None
+        yield StateLeaf(key, next_key, *standing, tuple(drawn[key]), known, pending)
 
 
 def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes]) -> CoreState:
@@ -137,7 +131,7 @@ def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes])
         invitations={leaf.key: leaf.invitations for leaf in leaves if leaf.invitations is not None},
         samples={base: tuple(leaf.key for leaf in leaves if base in leaf.drawn) for base in core.samples},
         known={identity: known for leaf in leaves for identity, known in leaf.known.items()},
-        pending={item.header.update_id: item for leaf in leaves for item in leaf.pending},
+        pending={item.header.update_id: item for leaf in leaves if (item := leaf.pending) is not None},
     )
 
 
