@@ -25,7 +25,7 @@ from pathlib import Path
 from bench.speed.stages import Stages, read_stages
 from bench.speed.table import name_stages
 from bench.support.system_usage import count_bytes, measure_usage, subtract_bytes
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import list_processes, load_plan
 from flobc.cli.main import main as flobc
 

@@ -177,6 +177,7 @@ class TrainerNode:
     - ``starting``: returns a context manager that is entered around the start of each training, for tracing.
 
     ``on_clipped`` is called with the number of values that secure aggregation clipped in an update, unless it is 0.
+    ``on_trained`` is called when a training ends. Only this and a new state of the chain need a ``step``.
     """
 
     def __init__(
@@ -202,6 +203,7 @@ class TrainerNode:
             examples = member.maker.count_examples(len(member.shard))
             self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
         self.on_clipped: Callable[[int], None] = lambda _: None
+        self.on_trained: Callable[[], None] = lambda: None
         self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
         self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
@@ -459,6 +461,7 @@ class TrainerNode:
         if duty is not self._current:
             return
         self._current = None
+        self.on_trained()
         if result.payload is None:
             task = self._learning.engine.task
             self._has_finished = has_capability(task, ProcessTask) and task.has_finished(self._member.shard)

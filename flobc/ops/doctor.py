@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Literal
 
 from flobc.adapters.filesystem.key_files import is_private, load_key_file
-from flobc.adapters.grpc import LedgerClient, Timeouts, is_serving
+from flobc.adapters.grpc import Timeouts, is_serving
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import (
     COPIES,
     KafkaSettings,

@@ -16,7 +16,6 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Literal, TypeVar, cast
 
 from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, U128, Digest, Signature
-from flobc.protocol.releases import LAYOUTS
 from flobc.protocol.versions import is_current
 
 T = TypeVar("T")
@@ -94,6 +93,8 @@ def _describe_type(hint: Any) -> str:
 @functools.cache
 def _derive(name: str, today: type[Any] | None, version: int) -> type[Any]:
     """Return the class ``name`` of an earlier version. ``today`` is None if this version no longer has it."""
+    from flobc.protocol.releases import LAYOUTS  # noqa: PLC0415 - no running node needs them
+
     if today is not None and issubclass(today, enum.IntEnum):  # a member keeps its number in all versions
         return today
     known = {cls.__name__: cls for cls in _list_classes(today)}

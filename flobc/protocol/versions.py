@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 
 from flobc.errors import DataError, OldVersionError, UnknownVersionError
-from flobc.protocol.releases import LAYOUTS, RELEASES
 from flobc.version import __version__
 
 PROTOCOL_VERSION = 12
@@ -48,7 +47,7 @@ def is_current(version: int) -> bool:
 
 def is_readable(version: int) -> bool:
     """Return whether this release knows the layouts of this protocol version."""
-    return is_current(version) or version in LAYOUTS
+    return is_current(version) or version in (versions["protocol"] for versions in _load_releases().values())
 
 
 def is_unknown(version: int) -> bool:
@@ -64,7 +63,7 @@ def describe_protocol(version: int, release: str | None = None) -> str:
     own = f"this is FLoBC {__version__} with protocol version {PROTOCOL_VERSION}"
     if is_unknown(version):
         return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({own})"
-    if releases := [name for name, versions in RELEASES.items() if versions["protocol"] == version]:
+    if releases := [name for name, versions in _load_releases().items() if versions["protocol"] == version]:
         return f"the old protocol version {version}, which needs FLoBC {releases[-1]} ({own})"
     return f"the old protocol version {version}, which no release has, so it needs the source that wrote it ({own})"
 
@@ -115,4 +114,14 @@ def find_release(data: object) -> str | None:
 
 
 def _name_later(release: str | None) -> str:
-    return "a later release" if release is None or release in (*RELEASES, __version__) else f"FLoBC {release} or later"
+    return (
+        "a later release"
+        if release is None or release in (*_load_releases(), __version__)
+        else f"FLoBC {release} or later"
+    )
+
+
+def _load_releases() -> dict[str, dict[str, int]]:
+    from flobc.protocol.releases import RELEASES  # noqa: PLC0415 - with all old layouts, which no running node needs
+
+    return RELEASES

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.protocol.blocks import Closing, Header
 from tests.support.cluster.cluster import Cluster

@@ -14,7 +14,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, Timeouts
+from flobc.adapters.grpc import BlobClient, BlobServer, Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads

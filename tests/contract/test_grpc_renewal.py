@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Timeouts, TlsSettings
+from flobc.adapters.grpc import Timeouts, TlsSettings
 from flobc.adapters.grpc.connections import TlsFiles
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.errors import TransientError
 from tests.support.certificates import build_authority, build_tls

@@ -19,9 +19,10 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from flobc.adapters.grpc import BlobServer, LedgerClient, Timeouts, TlsSettings
+from flobc.adapters.grpc import BlobServer, Timeouts, TlsSettings
 from flobc.adapters.grpc import streaming as answering
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.grpc.streaming import MAX_MESSAGE_BYTES, PIECE_BYTES
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.grpc.generated import ledger_pb2
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.grpc.stubs import LedgerStub
 from flobc.ports.telemetry import get_span_id, get_trace_id, within

@@ -11,7 +11,8 @@ from itertools import islice
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Timeouts
+from flobc.adapters.grpc import Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.ledger_client import MAX_KEYS, LedgerPeer

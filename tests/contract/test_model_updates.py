@@ -13,7 +13,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, Timeouts
+from flobc.adapters.grpc import BlobClient, BlobServer, Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import MAX_OLDER_MODELS, LedgerServer
 from flobc.adapters.memory_stores import MemoryPayloads
 from flobc.chain.model_history import ModelHistory

@@ -16,7 +16,8 @@ import psutil
 import pytest
 import yaml
 
-from flobc.adapters.grpc import LedgerClient, Timeouts
+from flobc.adapters.grpc import Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.redis.client import RedisClient
 from flobc.errors import FlobcError
 from flobc.protocol.genesis import get_chain_id

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import _Entry, get_prefix

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.grpc.connections import Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import get_version
 from flobc.errors import FlobcError, TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port

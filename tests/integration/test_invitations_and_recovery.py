@@ -13,7 +13,7 @@ import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings

@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from flobc.adapters.detached_processes import DetachedProcess
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import build_stores, get_prefix

@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, TlsSettings
+from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
 from flobc.errors import DataError, TransientError

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Timeouts
+from flobc.adapters.grpc import Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.grpc.streaming import PIECE_BYTES
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic

@@ -10,7 +10,8 @@ from functools import partial
 import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.grpc import BlobClient, LedgerClient
+from flobc.adapters.grpc import BlobClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings
 from flobc.adapters.redis.stores import build_stores, get_prefix

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, describe_replication, ensure_topic
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flobc.adapters.filesystem.stores import FileSeals
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.run_parameters import ResolvedSettings

@@ -16,7 +16,7 @@ import pytest
 from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.settings import RedisSettings

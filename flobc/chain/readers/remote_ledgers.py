@@ -8,7 +8,8 @@ from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 
-from flobc.adapters.grpc import LedgerClient, Timeouts, TlsSettings
+from flobc.adapters.grpc import Timeouts, TlsSettings
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.local_system_directory import find_model, find_payload, load_plan, load_reader, open_secrets
 from flobc.chain.readers.base import ChainReader, SeenBlock

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wait_for_plan

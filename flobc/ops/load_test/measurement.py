@@ -19,7 +19,7 @@ from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.text_files import load_json_lines
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.verification import verify_chain

@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.local_system_directory import get_process, load_plan, save_plan
 from flobc.chain.reconfiguration import approve_validators, wait_for_plan

@@ -27,7 +27,8 @@ from flobc.adapters.detached_processes import DetachedProcess, is_port_open
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.adapters.grpc import LedgerClient, is_serving
+from flobc.adapters.grpc import is_serving
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
 from flobc.errors import FlobcError, LogLostError, NotFoundError
@@ -213,6 +213,8 @@ class TrainerHost:
         self._base_height = -1
         self._next_round_ms = 0
         self._services: list[TrainerService] = []
+        self._stepped: ChainState | None = None
+        self.trained: list[TrainerService] = []  # those whose training has ended since the last step
 
     def on_fetch(self, came: bool) -> None:
         """Record that a model was requested (``came`` is False) or has arrived (True). Any thread may call this."""
@@ -344,7 +346,10 @@ class TrainerHost:
             return
         if not self.chain.allows_work(self.follower.state, self.loop.fail):
             return
-        for service in self._services:
+        due = self.trained.copy() if self.follower.state is self._stepped else self._services
+        self.trained.clear()
+        self._stepped = self.follower.state
+        for service in due:
             if not self._has_started:  # an earlier process may have left in this round, which no block shows yet
                 service.announce(Status.PRESENT)
             service.step()
@@ -388,6 +393,7 @@ class TrainerService:
             starting=self.trace_training,
         )
         self._node.on_clipped = lambda count: self._loop.metrics.add("flobc_clipped_values_total", count)
+        self._node.on_trained = partial(host.trained.append, self)
         self._participation = Participation(
             host.chain.name_node("trainer", self.key, member.index),
             self.key,

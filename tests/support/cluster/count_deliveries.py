@@ -13,7 +13,7 @@ import threading
 import time
 from pathlib import Path
 
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import FlobcError, TransientError, VerificationError

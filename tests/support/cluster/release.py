@@ -17,7 +17,8 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Timeouts
+from flobc.adapters.grpc import Timeouts
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.errors import TransientError
 from flobc.protocol.blocks import Block
 from tests.support.cluster.cluster import VALUES_VARIABLE, Cluster

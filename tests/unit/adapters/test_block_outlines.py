@@ -8,8 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Timeouts, clients
+from flobc.adapters.grpc import Timeouts, clients
 from flobc.adapters.grpc.clients import require_block_layout
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.errors import DataError
 from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Body, CountedVotes, ScoringPass
 from flobc.protocol.encoding import encode

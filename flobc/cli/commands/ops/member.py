@@ -9,7 +9,7 @@ import click
 
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import create_key_file, create_private_file, is_private, load_key_file
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.block_checks import read_certified_block, read_certified_state
 from flobc.chain.invitations import create_invitation

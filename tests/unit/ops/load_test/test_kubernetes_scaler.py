@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
 from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter, Release, connect
 from flobc.adapters.prometheus import Metrics
