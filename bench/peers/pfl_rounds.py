@@ -58,7 +58,9 @@ def main(name: str, path: str) -> None:
     torch.manual_seed(0)
     workload = WORKLOADS[name]
     data = {key: torch.from_numpy(array) for key, array in np.load(path).items()}
-    shards = list(zip(data["train"].split(workload.examples), data["train_labels"].split(workload.examples), strict=True))
+    shards = list(
+        zip(data["train"].split(workload.examples), data["train_labels"].split(workload.examples), strict=True)
+    )
     sampler = get_user_sampler("minimize_reuse", list(range(workload.clients)))
     clients = FederatedDataset(lambda client: Dataset(shards[client]), sampler)
     module = Classifier(workload.build_model())

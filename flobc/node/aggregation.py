@@ -50,6 +50,8 @@ from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 RecallEntries = Callable[[int, Callable[[], Entries | None]], Entries | None]
 """A cache: it gets the index of a chunk, and a function that decodes its entries if they are not known."""
+RecallRows = Callable[[int, int, Callable[[], Float32s]], Float32s]
+"""The same for a block of dense updates. It also gets the position of the first one."""
 
 _CACHED_NUMBERS = 1 << 19
 """This many numbers of updates are decoded at a time for dot products. They then stay in the processor's cache."""
@@ -176,7 +178,12 @@ class UpdateEngine:
         return result if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
 
     def multiply(
-        self, headers: Sequence[UpdateHeader], read: ReadUpdate, directions: Sequence[Vector], recall: RecallEntries
+        self,
+        headers: Sequence[UpdateHeader],
+        read: ReadUpdate,
+        directions: Sequence[Vector],
+        recall: RecallEntries,
+        recall_rows: RecallRows,
     ) -> Float64s:
         """Return the dot product of each accepted update with each direction. This is not exact; it serves scoring.
 
@@ -196,7 +203,7 @@ class UpdateEngine:
                     continue
                 parts = [direction[start:stop] for direction in directions]
                 for first in positions[::size]:
-                    rows = source.read(index, positions[first : first + size])
+                    rows = recall_rows(index, first, partial(source.read, index, positions[first : first + size]))
                     for sums, row in zip(products[first:], rows, strict=False):
                         sums += [np.dot(row[: len(part)], part) for part in parts]
         except PayloadFault as fault:

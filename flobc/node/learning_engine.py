@@ -167,7 +167,7 @@ class LearningEngine:
     ``load_payload`` returns the payload of an update, or None if it is not available. ``reader`` decrypts payloads;
     by default, only open payloads can be read. ``steps`` receives the step of each round, if other nodes need it.
     An engine that ``saves_memory`` keeps waiting vectors in temporary files, and is ``assessing`` for one validator at
-    a time.
+    a time. If a round's dense updates fit into ``decoded_bytes``, they stay decoded for the other validators.
     """
 
     def __init__(
@@ -181,7 +181,9 @@ class LearningEngine:
         steps: StepStore | None = None,
         *,
         saves_memory: bool = False,
+        decoded_bytes: int = 0,
     ) -> None:
+        self._max_decoded = 0 if saves_memory else decoded_bytes // (4 * genesis.model.size)
         self._saves_memory = saves_memory
         self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
         self._steps = steps
@@ -210,6 +212,7 @@ class LearningEngine:
         self._entries: ByteBoundedMemo[Entries | None] = ByteBoundedMemo(
             min(cache_bytes, ENTRIES_BYTES), lambda entries: sum(each.nbytes for each in entries or ()), minimum=0
         )
+        self._rows: ByteBoundedMemo[Vector] = ByteBoundedMemo(decoded_bytes, lambda rows: rows.nbytes, minimum=0)
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(
             min(cache_bytes // 2, READABLE_BYTES), lambda item: item[0], minimum=0
         )
@@ -252,6 +255,10 @@ class LearningEngine:
         if candidate is not None:
             self._checked.put(update, CheckedPayload(candidate, Fault.NONE))
 
+    def remember_faultless(self, update: bytes) -> None:
+        """Note that an honest trainer in this process made an update, so that ``find_fault`` need not decode it."""
+        self._faults.put(update, Fault.NONE)
+
     def check(
         self, base: bytes, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()
     ) -> CheckedPayload:
@@ -293,11 +300,17 @@ class LearningEngine:
         """
         updates = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
         self._entries.drop(lambda key: not key.startswith(updates))
+        self._rows.drop(lambda key: not key.startswith(updates))
 
         def recall(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
             return self._entries.get(updates + index.to_bytes(8), decode)
 
-        products = self._updates.multiply(headers, self._read_update, directions, recall)
+        def recall_rows(index: int, first: int, decode: Callable[[], Vector]) -> Vector:
+            if len(headers) > self._max_decoded:
+                return decode()
+            return self._rows.get(updates + index.to_bytes(8) + first.to_bytes(8), lambda: np.array(decode()))
+
+        products = self._updates.multiply(headers, self._read_update, directions, recall, recall_rows)
         norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
         lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
@@ -333,6 +346,7 @@ class LearningEngine:
         restart = closed.template.restart
         self._last_step.drop(lambda _: True)
         self._entries.drop(lambda _: True)
+        self._rows.drop(lambda _: True)
         if not get_inputs(closed.body):
             self._built.drop(lambda _: True)
             return build_unchanged_result(parent, restart=restart)

@@ -148,7 +148,8 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             results = _train_all(task, base, trainings, settings)
     if len(results) != len(trainings):
         raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
-    counts = [max(1, result.examples) if has_capability(task, PartitionedTask) else None for result in results]
+    has_partitions = has_capability(task, PartitionedTask)
+    counts = [max(1, result.examples) if has_partitions else None for result in results]
     vectors = [result.vector for result in results]
     del results  # so that each vector is freed as soon as it is encoded
     return [

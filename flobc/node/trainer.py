@@ -164,8 +164,8 @@ def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height
 
 
 @lru_cache(maxsize=8)  # all trainers of a process ask for the same
-def _get_settings(training: str, base_height: int) -> TrainSettings:
-    return decode_train_settings(training).at_round(base_height)
+def _get_settings(training: str, base_height: int, first_round: int) -> TrainSettings:
+    return replace(decode_train_settings(training).at_round(base_height), first_round=first_round)
 
 
 class TrainerNode:
@@ -335,12 +335,12 @@ class TrainerNode:
         key = member.identity.public_key
         noise_key = learning.noise_key or member.identity
         states = learning.states
-        settings = _get_settings(state.configuration.training, duty.base_height)
+        first_round = get_protection(state.params).first_training_round
         training = Training(
             duty.model,
             start,
             member.shard,
-            replace(settings, first_round=get_protection(state.params).first_training_round),
+            _get_settings(state.configuration.training, duty.base_height, first_round),
             seed,
             encodes=True,
             load_residual=self._load_residual,

@@ -54,7 +54,7 @@ from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
 from flobc.research.attacks.registry import build_attacks
 from flobc.research.simulation.attacker_knowledge import HonestUpdateOracle
-from flobc.research.simulation.memory_budget import HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
+from flobc.research.simulation.memory_budget import DECODED_BYTES, HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
 from flobc.research.simulation.result_tables import ResultCollector, explain_stop
 from flobc.research.simulation.scenario import Scenario
 from flobc.research.simulation.steering import build_approval, build_training_plan, describe_steering, get_training
@@ -122,6 +122,7 @@ class SimulationEngine:
             index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
             for index, attack in build_attacks(settings).items()
         }
+        self._attackers = {prepared.trainers[index].public_key for index in self.attacks}
         if stores.models.get(genesis.initial_model) is None:
             stores.models.put(genesis.initial_model, prepared.initial_model)
         release(prepared.initial_model)
@@ -133,6 +134,7 @@ class SimulationEngine:
             cache_bytes=HELD_BYTES if self._holds_updates else 0,
             reader=PayloadReader(genesis, prepared.validators),
             saves_memory=4 * genesis.model.size > LARGE_BYTES,
+            decoded_bytes=DECODED_BYTES if settings.validators > 1 else 0,
         )
         self._retention = Retention(
             self._engine, None if stores.keeps_payloads else stores.payloads, genesis.initial_model
@@ -276,8 +278,7 @@ class SimulationEngine:
                 self._signed[header.trainer, header.base_height, header.k] = compute_update_id(header)
             elif is_base_allowed(sync, header.base_height, self.state.height):
                 self._arrive(header)
-        for header in newest.values():
-            self._trainers.remember(header)
+        self._trainers.remember(newest)
 
     def _build_validator(self, index: int) -> ValidatorNode:
         prepared = self._deps.prepared
@@ -364,6 +365,8 @@ class SimulationEngine:
             payloads.put(update, payload)
             payload = payloads.get(update) or payload
         self._own_payloads[update] = payload
+        if header.trainer not in self._attackers:
+            self._engine.remember_faultless(update)
         candidate = made.candidate
         # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
         if self._scores_ahead and candidate is not None and not exceeds_norm_bound(self.state, header):

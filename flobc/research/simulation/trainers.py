@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -226,11 +226,11 @@ class Trainers:
         """Return whether the privacy budget of every awake trainer is spent."""
         return bool(self._awake) and all(trainer.node.has_spent_budget for trainer in self._awake.values())
 
-    def remember(self, header: UpdateHeader) -> None:
-        """Record a header that a trainer signed before a restart."""
+    def remember(self, headers: Mapping[bytes, UpdateHeader]) -> None:
+        """Record the last header that each trainer signed before a restart, given by the trainer's key."""
         for index, identity in enumerate(self.identities):
-            if identity.public_key == header.trainer:
-                self._note(index, header)
+            if identity.public_key in headers:
+                self._note(index, headers[identity.public_key])
 
     def send(self, index: int, payload: Payload) -> None:
         """Publish a signed payload and remember its header."""

@@ -114,6 +114,8 @@ _NO_LOSS = 1e-6
 """Blocks state a smaller loss as 0."""
 # With more parameters, a step of eight models at once does not fit into the cache (`flobc docs own-model`).
 _LARGEST_TOGETHER = 32_768
+# Plain SGD stores no gradients for a perceptron. Two models of this size fill a pass of the simulator.
+_LARGEST_PERCEPTRON = 524_288
 _NO_MASK_METRIC = "Blocks state no accuracy of pixels, because it hides missed regions; add metrics=['dice']."
 
 
@@ -123,6 +125,10 @@ def _compute_digest(vector: Vector) -> bytes:
 
 def _choose_noise_seed(seed: int) -> int:
     return seed if isinstance(seed, SecretSeed) else seed + _NOISE_STREAM
+
+
+def _is_plain_sgd(settings: TrainSettings) -> bool:
+    return settings.optimizer == "sgd" and not (settings.momentum or settings.weight_decay or settings.proximal_mu)
 
 
 def _describe_examples(examples: Examples) -> str:
@@ -216,6 +222,7 @@ class TorchTask:
         self._is_described = False
         self._frozen: dict[torch.device, dict[str, Tensor]] = {}
         self._trains_together: dict[tuple[int, ...], bool] = {}
+        self._is_perceptron = False
         self._part_sizes: dict[str, int] = {}
         self._evaluates_together = True
         self._watched_steps = 0
@@ -601,13 +608,18 @@ class TorchTask:
         with self._explained(examples):
             info = self.model_info()
             is_float32 = all(tensor.dtype == "float32" for tensor, _, _ in info.layout)  # as a stack is
-            fits = is_float32 and info.total_size <= _LARGEST_TOGETHER
+            has_only_matrices = all(len(tensor.shape) <= 2 for tensor, _, _ in info.layout)
+            may_be_larger = training and has_only_matrices and _is_plain_sgd(self.default_settings)
+            fits = is_float32 and info.total_size <= (_LARGEST_PERCEPTRON if may_be_larger else _LARGEST_TOGETHER)
             return fits and self._find_traits(examples).is_function(training=training)
 
     def _try_together(self, examples: Examples) -> bool:
         few = examples[: self.default_settings.batch_size]
         with self._explained(few):
-            return self._ensemble().can_train(self.initial_vector(0), few, self._objective.loss)
+            if not self._ensemble().can_train(self.initial_vector(0), few, self._objective.loss):
+                return False
+            self._is_perceptron = self._ensemble().is_perceptron(few, self._objective.loss)
+        return self._is_perceptron or self.model_info().total_size <= _LARGEST_TOGETHER
 
     def train_many(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
@@ -618,7 +630,11 @@ class TorchTask:
         plain = not settings.clip_norm and settings.autocast == "none"
         if len(vectors) > 1 and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
             public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
-            results = self._ensemble().train_many(vectors, shards, settings, public, self._objective.loss)
+            is_linear_sgd = self._is_perceptron and _is_plain_sgd(settings)
+            if is_linear_sgd or self.model_info().total_size <= _LARGEST_TOGETHER:
+                results = self._ensemble().train_many(
+                    vectors, shards, settings, public, self._objective.loss, is_linear_sgd=is_linear_sgd
+                )
         if results is None:
             pairs = zip(vectors, shards, seeds, strict=True)
             results = [self.train(vector, shard, settings, seed) for vector, shard, seed in pairs]

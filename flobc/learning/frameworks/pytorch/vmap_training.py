@@ -23,6 +23,7 @@ from torch.func import functional_call, vmap
 from flobc.learning.frameworks.pytorch.batches import Batch, iterate_orders, load_batch, split_for_evaluation
 from flobc.learning.frameworks.pytorch.determinism import build_generator
 from flobc.learning.frameworks.pytorch.library_losses import weigh_batch
+from flobc.learning.frameworks.pytorch.linear_sgd import LinearSgd
 from flobc.learning.frameworks.pytorch.nested_labels import require_tensor
 from flobc.learning.frameworks.pytorch.objectives import Objective, compute_stack_losses, fits_stack
 from flobc.learning.frameworks.pytorch.predictions import count_correct
@@ -61,6 +62,7 @@ class BatchedModel:
         self, module: nn.Module, info: ModelInfo, device: torch.device, input_shape: tuple[int, ...] | None = None
     ) -> None:
         self._module = module.to(device)
+        self._linear_sgd = LinearSgd(self._module)
         self._info = info
         self._device = device
         self._input_shape = input_shape
@@ -72,18 +74,47 @@ class BatchedModel:
         settings: TrainSettings,
         seeds: Sequence[int],
         loss: Loss,
+        *,
+        is_linear_sgd: bool = False,
     ) -> list[TrainResult] | None:
-        """Train each vector on its own examples. Return None if torch cannot compute this model in one pass."""
+        """Train each vector on its own examples. Return None if torch cannot compute this model in one pass.
+
+        ``is_linear_sgd``: whether the model ``is_perceptron``, and the settings ask for plain SGD.
+        """
         shards = [self._plan(own, settings, seed) for own, seed in zip(examples, seeds, strict=True)]
         order = sorted(range(len(shards)), key=lambda index: _rank(shards[index], settings), reverse=True)
-        run = BatchedRun(self, loss, self.stack([vectors[index] for index in order]), settings)
+        stack = self.stack([vectors[index] for index in order])
+        ordered = [shards[index] for index in order]
         try:
-            losses = run.run([shards[index] for index in order]).tolist()
+            if is_linear_sgd:
+                losses = self._run_linear_sgd(stack, ordered, loss, settings.learning_rate).tolist()
+            else:
+                losses = BatchedRun(self, loss, stack, settings).run(ordered).tolist()
         except UNFIT:
             return None
-        rows = run.read()
+        rows = stack.cpu().numpy()
         results = {at: TrainResult(rows[row].copy(), len(examples[at]), losses[row]) for row, at in enumerate(order)}
         return [results[index] for index in range(len(order))]
+
+    def _run_linear_sgd(self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float) -> Tensor:
+        """Do the same as ``BatchedRun.run``, without a stack of gradients."""
+        pool = _Pool(shards)
+        totals = torch.zeros(len(stack), dtype=torch.float64, device=self._device)
+        for step in range(len(shards[0].lengths)):
+            for rows in pool.group(step)[1]:
+                where = _select(rows, self._device)
+                selected = stack[where]
+                features, labels = pool.gather(rows, step)
+                losses = self._linear_sgd.step(self.split(selected), features, labels, loss, rate)
+                if not isinstance(where, slice):
+                    stack[where] = selected
+                totals[where] += losses.double() * labels.shape[1]
+        return totals / torch.from_numpy(pool.seen).to(totals)
+
+    def is_perceptron(self, examples: Examples, loss: Loss) -> bool:
+        """Return whether all weights serve only in linear layers, as ``LinearSgd`` requires."""
+        names = [tensor.name for tensor, _, _ in self._info.layout]
+        return self._linear_sgd.fits(names, *_unpack(self._load(examples)), loss)
 
     def evaluate_many(
         self, vectors: Sequence[Vector], examples: Examples, objective: Objective, training_batch: int
@@ -193,6 +224,13 @@ def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
     return batch.inputs, require_tensor(batch.labels)
 
 
+def _select(rows: Rows, device: torch.device) -> slice | Tensor:
+    """Return an index for ascending rows. Neighbours get a slice, so that they are not copied."""
+    first = int(rows[0])
+    stop = int(rows[-1]) + 1
+    return slice(first, stop) if stop - first == len(rows) else torch.from_numpy(rows).to(device)
+
+
 def _twice(batch: Tensor) -> Tensor:
     return batch.expand(2, *batch.shape)
 
@@ -231,10 +269,6 @@ class BatchedRun:
                         optimizer.step()
         return self._losses / torch.from_numpy(pool.seen).to(self._losses)
 
-    def read(self) -> Vector:
-        """Return the trained stack: (M, D)."""
-        return self._stack.cpu().numpy()
-
     def _build_optimizers(self, shards: Sequence[Shard]) -> Iterator[tuple[int, Optimizer]]:
         row = 0
         for steps, group in groupby(len(shard.lengths) for shard in shards):
@@ -244,10 +278,8 @@ class BatchedRun:
             row = stop
 
     def _add_gradients(self, rows: Rows, features: Tensor, labels: Tensor) -> None:
-        first = int(rows[0])
-        stop = int(rows[-1]) + 1
-        together = stop - first == len(rows)
-        where = slice(first, stop) if together else torch.from_numpy(rows).to(self._stack.device)
+        where = _select(rows, self._stack.device)
+        together = isinstance(where, slice)
         weights = {name: tensor[where] for name, tensor in self._weights.items()}
         if together:
             gradients = {name: tensor[where] for name, tensor in self._gradients.items()}

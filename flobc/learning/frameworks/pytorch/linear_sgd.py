@@ -1,0 +1,95 @@
+"""Plain SGD for a stack of perceptrons, without storing the gradients of their weights.
+
+**Theory of operation.** With small batches, most of a step's time goes into writing a gradient as large as the model
+and reading it again. The gradient of a linear layer's weight is the product of two small matrices: the layer's input,
+and the gradient of its output. So one ``baddbmm_`` subtracts it from the weights of all models.
+
+The module's own ``forward`` runs under ``vmap``. A hook notes each layer's input, and adds zeros to its output. The
+gradient of these zeros is that of the output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.func import functional_call, vmap
+
+from flobc.learning.frameworks.pytorch.objectives import Measure, compute_stack_losses
+
+
+class LinearSgd:
+    """Takes steps with stacks of a module's weights. Use it only if ``fits`` returns True."""
+
+    def __init__(self, module: nn.Module) -> None:
+        self._module = module
+        # By the prefix of their tensors' names. A subclass, or a replaced ``forward``, may compute anything.
+        self._layers = {
+            f"{name}." if name else "": layer
+            for name, layer in module.named_modules()
+            if type(layer) is nn.Linear and "forward" not in vars(layer)
+        }
+
+    def fits(self, names: Collection[str], features: Tensor, labels: Tensor, loss: Measure) -> bool:
+        """Return whether the tensors ``names`` serve only in linear layers, each of which gets one row per example."""
+        own = {prefix + name for prefix, layer in self._layers.items() for name, _ in layer.named_parameters()}
+        if own != set(names) or not all(isinstance(layer.weight, nn.Parameter) for layer in self._layers.values()):
+            return False
+        calls: list[tuple[str, tuple[int, ...]]] = []
+
+        def hide_weights(prefix: str, _layer: nn.Linear, arguments: tuple[Tensor, ...], output: Tensor) -> Tensor:
+            calls.append((prefix, arguments[0].shape[:-1] if arguments else ()))
+            return output if any(each.requires_grad for each in arguments) else output.detach()
+
+        self._module.train()
+        with self._hooking(hide_weights):
+            has_other_uses = loss(self._module(features), labels).requires_grad
+        return not has_other_uses and sorted(calls) == sorted((prefix, (len(features),)) for prefix in self._layers)
+
+    def step(
+        self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, loss: Measure, rate: float
+    ) -> Tensor:
+        """Change ``weights`` in place by one step, and return the loss of each model before it: (M,).
+
+        **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` (M, ...).
+        **Raises** ValueError or RuntimeError if the module uses its layers in another way than ``fits`` saw.
+        """
+        zeros = {
+            prefix: weights[f"{prefix}weight"].new_zeros((*features.shape[:2], layer.out_features), requires_grad=True)
+            for prefix, layer in self._layers.items()
+        }
+        self._module.train()
+        outputs, inputs = vmap(self._forward)(weights, zeros, features)
+        losses = compute_stack_losses(loss, outputs, labels)
+        gradients = torch.autograd.grad(losses.sum(), list(zeros.values()))
+        for prefix, gradient in zip(zeros, gradients, strict=True):
+            weights[f"{prefix}weight"].baddbmm_(gradient.mT, inputs[prefix], alpha=-rate)
+            if (bias := weights.get(f"{prefix}bias")) is not None:
+                bias.add_(gradient.sum(1), alpha=-rate)
+        return losses.detach()
+
+    def _forward(
+        self, weights: dict[str, Tensor], zeros: Mapping[str, Tensor], features: Tensor
+    ) -> tuple[Any, dict[str, Tensor]]:
+        """Return one model's outputs, and the input of each layer."""
+        inputs: dict[str, Tensor] = {}
+
+        def note(prefix: str, _layer: nn.Linear, arguments: tuple[Tensor, ...], output: Tensor) -> Tensor:
+            if prefix in inputs or output.shape != zeros[prefix].shape:
+                raise ValueError("A linear layer does not get one row per example.")
+            inputs[prefix] = arguments[0].detach()
+            return output + zeros[prefix]
+
+        with self._hooking(note):
+            return functional_call(self._module, weights, (features,)), inputs
+
+    @contextmanager
+    def _hooking(self, hook: Callable[..., Tensor]) -> Iterator[None]:
+        with ExitStack() as hooks:
+            for prefix, layer in self._layers.items():  # before the user's own hooks, which may change the output
+                hooks.enter_context(layer.register_forward_hook(partial(hook, prefix), prepend=True))
+            yield
