@@ -11,7 +11,7 @@ import numpy as np
 from bench.support.perceptrons import LEARNING_RATE, WORKLOADS, compute_round_ms
 from flobc import Examples, Splits, TorchTask, TrainSettings, run
 from flobc.chain.round_observers import Observer, RoundReport
-from flobc.host.process_memory import keep_freed_memory
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 
 
 class RoundTimer(Observer):
@@ -25,7 +25,6 @@ class RoundTimer(Observer):
 
 
 def main(name: str, path: str, directory: str | None = None) -> None:
-    keep_freed_memory()  # as the command line does
     workload = WORKLOADS[name]
     data = np.load(path)
     splits = Splits(*(Examples(data[part], data[f"{part}_labels"]) for part in ("train", "validation", "test")))
@@ -44,4 +43,6 @@ def main(name: str, path: str, directory: str | None = None) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    keep_freed_memory()
+    with reduced_garbage_collection():  # both as on the command line
+        main(*sys.argv[1:])

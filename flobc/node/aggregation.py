@@ -50,7 +50,7 @@ from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 RecallEntries = Callable[[int, Callable[[], Entries | None]], Entries | None]
 """A cache: it gets the index of a chunk, and a function that decodes its entries if they are not known."""
-RecallRows = Callable[[int, int, Callable[[], Float32s]], Float32s]
+RecallRows = Callable[[int, int, Callable[[], Sequence[Float32s]]], Sequence[Float32s]]
 """The same for a block of dense updates. It also gets the position of the first one."""
 
 _CACHED_NUMBERS = 1 << 19
@@ -204,8 +204,7 @@ class UpdateEngine:
                 parts = [direction[start:stop] for direction in directions]
                 for first in positions[::size]:
                     rows = recall_rows(index, first, partial(source.read, index, positions[first : first + size]))
-                    for sums, row in zip(products[first:], rows, strict=False):
-                        sums += [np.dot(row[: len(part)], part) for part in parts]
+                    products[first : first + size] += [[row[: len(part)].dot(part) for part in parts] for row in rows]
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
         return products

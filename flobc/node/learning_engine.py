@@ -212,7 +212,9 @@ class LearningEngine:
         self._entries: ByteBoundedMemo[Entries | None] = ByteBoundedMemo(
             min(cache_bytes, ENTRIES_BYTES), lambda entries: sum(each.nbytes for each in entries or ()), minimum=0
         )
-        self._rows: ByteBoundedMemo[Vector] = ByteBoundedMemo(decoded_bytes, lambda rows: rows.nbytes, minimum=0)
+        self._rows: ByteBoundedMemo[Sequence[Vector]] = ByteBoundedMemo(
+            decoded_bytes, lambda rows: len(rows) * rows[0].nbytes, minimum=0
+        )
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(
             min(cache_bytes // 2, READABLE_BYTES), lambda item: item[0], minimum=0
         )
@@ -305,10 +307,10 @@ class LearningEngine:
         def recall(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
             return self._entries.get(updates + index.to_bytes(8), decode)
 
-        def recall_rows(index: int, first: int, decode: Callable[[], Vector]) -> Vector:
+        def recall_rows(index: int, first: int, decode: Callable[[], Sequence[Vector]]) -> Sequence[Vector]:
             if len(headers) > self._max_decoded:
                 return decode()
-            return self._rows.get(updates + index.to_bytes(8) + first.to_bytes(8), lambda: np.array(decode()))
+            return self._rows.get(updates + index.to_bytes(8) + first.to_bytes(8), decode)
 
         products = self._updates.multiply(headers, self._read_update, directions, recall, recall_rows)
         norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS

@@ -35,5 +35,7 @@ class Durations:
 
     def draw(self, mean_ms: int, *labels: object) -> int:
         """Return a duration near ``mean_ms``. The same seed and labels always give the same duration."""
+        if mean_ms * (PPM + self.spread_ppm) < 2 * PPM:  # every draw gives 1, as for each check of an update
+            return 1
         fraction_ppm = derive_bits(self.seed, *labels) % (2 * self.spread_ppm + 1)
         return max(1, mean_ms + mean_ms * (fraction_ppm - self.spread_ppm) // PPM)

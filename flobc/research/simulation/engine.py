@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import functools
 import logging
+from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -149,6 +150,11 @@ class SimulationEngine:
         self._own_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
         self._signed: dict[tuple[bytes, int, int], bytes] = {}
         self._open: dict[bytes, UpdateHeader] = {}
+        # Such a check takes 1 ms for any number of updates, and the round waits for all of them.
+        is_awaited = genesis.params.sync.scheme == "bsp" and genesis.params.scoring.mode != "alone"
+        self._checks_together = is_awaited and self._is_virtual and not self.lags
+        self._arrivals: Counter[int] = Counter()  # how many updates are on their way, by the time of their arrival
+        self._is_arriving = False
         self._rounds = 0
         self._parent = self.state.head.certified_header
         self.best: BestModel | None = None
@@ -284,6 +290,8 @@ class SimulationEngine:
         prepared = self._deps.prepared
         stores = self._deps.stores
         scorer = LocalScorer(self._engine, self._deps.shards.validators[index])
+        if self._checks_together:
+            scorer.batch_size = self._settings.trainers
         self._scorers.append(scorer)
         environment = Environment(self.log, self.clock, self.speeds.durations, FIRST_ENTROPY)
         return ValidatorNode(environment, prepared.validators[index], scorer, stores.seals)
@@ -325,6 +333,9 @@ class SimulationEngine:
                 return
             payload = stored  # only the update that was signed first counts (ROUND-2)
         update = compute_update_id(payload.header)
+        delay_ms = self._send(index, payload.header)
+        due_ms = self.clock.now_ms + delay_ms
+        self._arrivals[due_ms] += 1
 
         def receive() -> bool:
             genuine = self._own_payloads.get(update) is payload or is_genuine(payload)
@@ -334,10 +345,14 @@ class SimulationEngine:
             return genuine
 
         def arrive(genuine: bool) -> None:
+            self._arrivals[due_ms] -= 1
+            if not self._arrivals[due_ms]:
+                del self._arrivals[due_ms]
+            self._is_arriving = self._checks_together and due_ms in self._arrivals
             if genuine:
                 self._arrive(payload.header)
 
-        self.clock.submit("receive", receive, self._send(index, payload.header), arrive)
+        self.clock.submit("receive", receive, delay_ms, arrive)
 
     def _send(self, index: int, header: UpdateHeader) -> int:
         """Return how many milliseconds an update needs to reach the validators."""
@@ -406,6 +421,8 @@ class SimulationEngine:
         return self._is_finished()
 
     def _step_validators(self) -> None:
+        if self._is_arriving:  # so that one job checks all updates of this millisecond
+            return
         moved = [True]
         while self.state.height < self._rounds and any(moved):
             self._approve_training()

@@ -4,14 +4,14 @@
 and reading it again. The gradient of a linear layer's weight is the product of two small matrices: the layer's input,
 and the gradient of its output. So one ``baddbmm_`` subtracts it from the weights of all models.
 
-The module's own ``forward`` runs under ``vmap``. A hook notes each layer's input, and adds zeros to its output. The
-gradient of these zeros is that of the output.
+The module's own ``forward`` runs under ``vmap``. Meanwhile, each linear layer notes its input, and adds zeros to its
+output. The gradient of these zeros is that of the output.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -41,12 +41,13 @@ class LinearSgd:
             return False
         calls: list[tuple[str, tuple[int, ...]]] = []
 
-        def hide_weights(prefix: str, _layer: nn.Linear, arguments: tuple[Tensor, ...], output: Tensor) -> Tensor:
-            calls.append((prefix, arguments[0].shape[:-1] if arguments else ()))
-            return output if any(each.requires_grad for each in arguments) else output.detach()
+        def hide_weights(prefix: str, layer: nn.Linear, input: Tensor) -> Tensor:
+            calls.append((prefix, input.shape[:-1]))
+            bias = None if layer.bias is None else layer.bias.detach()
+            return nn.functional.linear(input, layer.weight.detach(), bias)
 
         self._module.train()
-        with self._hooking(hide_weights):
+        with self._replacing_layers(hide_weights):
             has_other_uses = loss(self._module(features), labels).requires_grad
         return not has_other_uses and sorted(calls) == sorted((prefix, (len(features),)) for prefix in self._layers)
 
@@ -63,13 +64,19 @@ class LinearSgd:
             for prefix, layer in self._layers.items()
         }
         self._module.train()
-        outputs, inputs = vmap(self._forward)(weights, zeros, features)
-        losses = compute_stack_losses(loss, outputs, labels)
+        if len(features) > 1:
+            outputs, inputs = vmap(self._forward)(weights, zeros, features)
+            losses = compute_stack_losses(loss, outputs, labels)
+        else:  # vmap would cost a single model as much time as this class saves
+            zeros = _take_first(zeros)
+            outputs, inputs = self._forward(_take_first(weights), zeros, features[0])
+            losses = loss(outputs, labels[0]).reshape(1)
         gradients = torch.autograd.grad(losses.sum(), list(zeros.values()))
         for prefix, gradient in zip(zeros, gradients, strict=True):
-            weights[f"{prefix}weight"].baddbmm_(gradient.mT, inputs[prefix], alpha=-rate)
+            rows = gradient.reshape(*features.shape[:2], -1)  # (M, B, outputs)
+            weights[f"{prefix}weight"].baddbmm_(rows.mT, inputs[prefix].expand(len(rows), -1, -1), alpha=-rate)
             if (bias := weights.get(f"{prefix}bias")) is not None:
-                bias.add_(gradient.sum(1), alpha=-rate)
+                bias.add_(rows.sum(1), alpha=-rate)
         return losses.detach()
 
     def _forward(
@@ -78,18 +85,27 @@ class LinearSgd:
         """Return one model's outputs, and the input of each layer."""
         inputs: dict[str, Tensor] = {}
 
-        def note(prefix: str, _layer: nn.Linear, arguments: tuple[Tensor, ...], output: Tensor) -> Tensor:
-            if prefix in inputs or output.shape != zeros[prefix].shape:
+        def note(prefix: str, layer: nn.Linear, input: Tensor) -> Tensor:
+            if prefix in inputs or input.shape[:-1] != features.shape[:1]:
                 raise ValueError("A linear layer does not get one row per example.")
-            inputs[prefix] = arguments[0].detach()
-            return output + zeros[prefix]
+            inputs[prefix] = input.detach()
+            # With a small batch, this order of the factors is up to twice as fast on a CPU.
+            output = zeros[prefix] + layer.weight.mm(input.t()).t()
+            return output if layer.bias is None else output + layer.bias
 
-        with self._hooking(note):
-            return functional_call(self._module, weights, (features,)), inputs
+        with self._replacing_layers(note):
+            return functional_call(self._module, weights, (features,), tie_weights=False), inputs
 
     @contextmanager
-    def _hooking(self, hook: Callable[..., Tensor]) -> Iterator[None]:
-        with ExitStack() as hooks:
-            for prefix, layer in self._layers.items():  # before the user's own hooks, which may change the output
-                hooks.enter_context(layer.register_forward_hook(partial(hook, prefix), prepend=True))
+    def _replacing_layers(self, forward: Callable[..., Tensor]) -> Iterator[None]:
+        for prefix, layer in self._layers.items():
+            vars(layer)["forward"] = partial(forward, prefix, layer)
+        try:
             yield
+        finally:
+            for layer in self._layers.values():
+                del vars(layer)["forward"]
+
+
+def _take_first(stacks: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    return {name: stack[0] for name, stack in stacks.items()}

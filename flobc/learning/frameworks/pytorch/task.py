@@ -627,11 +627,13 @@ class TorchTask:
         """Train each vector on its own shard, all in one pass if that is faster."""
         results = None
         # Clipping the gradient of a stack would use one norm for all its models together.
-        plain = not settings.clip_norm and settings.autocast == "none"
-        if len(vectors) > 1 and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
+        plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
+        is_small = self.model_info().total_size <= _LARGEST_TOGETHER
+        gains = len(vectors) > 1 if is_small else bool(vectors) and _is_plain_sgd(settings)
+        if gains and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
             public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
             is_linear_sgd = self._is_perceptron and _is_plain_sgd(settings)
-            if is_linear_sgd or self.model_info().total_size <= _LARGEST_TOGETHER:
+            if is_linear_sgd or is_small:
                 results = self._ensemble().train_many(
                     vectors, shards, settings, public, self._objective.loss, is_linear_sgd=is_linear_sgd
                 )

@@ -99,15 +99,17 @@ class BatchedModel:
     def _run_linear_sgd(self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float) -> Tensor:
         """Do the same as ``BatchedRun.run``, without a stack of gradients."""
         pool = _Pool(shards)
+        weights = self.split(stack)
         totals = torch.zeros(len(stack), dtype=torch.float64, device=self._device)
         for step in range(len(shards[0].lengths)):
             for rows in pool.group(step)[1]:
                 where = _select(rows, self._device)
-                selected = stack[where]
+                selected = weights if len(rows) == len(stack) else {name: each[where] for name, each in weights.items()}
                 features, labels = pool.gather(rows, step)
-                losses = self._linear_sgd.step(self.split(selected), features, labels, loss, rate)
+                losses = self._linear_sgd.step(selected, features, labels, loss, rate)
                 if not isinstance(where, slice):
-                    stack[where] = selected
+                    for name, copy in selected.items():
+                        weights[name][where] = copy
                 totals[where] += losses.double() * labels.shape[1]
         return totals / torch.from_numpy(pool.seen).to(totals)
 
@@ -308,7 +310,7 @@ class _Pool:
             _take_used(shard) if seen < len(shard.labels) else shard
             for shard, seen in zip(shards, self.seen.tolist(), strict=True)
         ]
-        self._features = torch.cat([part.features for part in parts])
+        self._features = torch.cat([part.features for part in parts]) if len(parts) > 1 else parts[0].features
         self._labels = torch.cat([part.labels for part in parts])
         counts = np.array([len(part.labels) for part in parts])
         order = torch.cat([order for part in parts for order in part.orders]).numpy()
