@@ -51,6 +51,7 @@ from flobc.protocol.best_model import BestModel, choose_best, get_monitored
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
+from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
 from flobc.research.attacks.registry import build_attacks
@@ -150,9 +151,7 @@ class SimulationEngine:
         self._own_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
         self._signed: dict[tuple[bytes, int, int], bytes] = {}
         self._open: dict[bytes, UpdateHeader] = {}
-        # Such a check takes 1 ms for any number of updates, and the round waits for all of them.
-        is_awaited = genesis.params.sync.scheme == "bsp" and genesis.params.scoring.mode != "alone"
-        self._checks_together = is_awaited and self._is_virtual and not self.lags
+        self._checks_together = self._is_virtual and not self.lags and can_check_together(genesis.params)
         self._arrivals: Counter[int] = Counter()  # how many updates are on their way, by the time of their arrival
         self._is_arriving = False
         self._rounds = 0
@@ -506,6 +505,14 @@ class SimulationEngine:
                 "--dp-epsilon if less privacy is acceptable."
             )
         return explain_stop(self.state)
+
+
+def can_check_together(params: ChainParams) -> bool:
+    """Return whether the chain stays the same if one job checks all updates that arrive in the same millisecond.
+
+    Without a score, such a job takes 1 ms for any number of updates. Other schemes may close between two of them.
+    """
+    return params.sync.scheme == "bsp" and params.scoring.mode != "alone"
 
 
 def build_executor(workers: int) -> ThreadPoolExecutor:

@@ -616,10 +616,9 @@ class TorchTask:
     def _try_together(self, examples: Examples) -> bool:
         few = examples[: self.default_settings.batch_size]
         with self._explained(few):
-            if not self._ensemble().can_train(self.initial_vector(0), few, self._objective.loss):
-                return False
             self._is_perceptron = self._ensemble().is_perceptron(few, self._objective.loss)
-        return self._is_perceptron or self.model_info().total_size <= _LARGEST_TOGETHER
+            gains = self._is_perceptron or self.model_info().total_size <= _LARGEST_TOGETHER
+            return gains and self._ensemble().can_train(self.initial_vector(0), few, self._objective.loss)
 
     def train_many(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
@@ -629,6 +628,7 @@ class TorchTask:
         # Clipping the gradient of a stack would use one norm for all its models together.
         plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
         is_small = self.model_info().total_size <= _LARGEST_TOGETHER
+        # A larger perceptron gains even alone, as when a validator trains it.
         gains = len(vectors) > 1 if is_small else bool(vectors) and _is_plain_sgd(settings)
         if gains and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
             public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 
 import numpy as np
 import pytest
@@ -88,7 +89,8 @@ ALONE = {
     "dropout": lambda: nn.Sequential(nn.Linear(PIXELS, 8), nn.Dropout(0.3), nn.Linear(8, CLASSES)),
     "batch_norm": lambda: nn.Sequential(nn.Linear(PIXELS, 8), nn.BatchNorm1d(8), nn.Linear(8, CLASSES)),
     "peeking": Peeking,
-    "large": lambda: build_mlp(PIXELS, (2_000,), CLASSES),
+    "large": lambda: nn.Sequential(nn.Linear(PIXELS, 2_000), nn.LayerNorm(2_000), nn.Linear(2_000, CLASSES)),
+    "huge perceptron": lambda: build_mlp(PIXELS, (30_000,), CLASSES),
 }
 TASKS = {name: TorchTask(name, build, unavailable) for name, build in (TOGETHER | ALONE).items()}
 
@@ -141,6 +143,57 @@ def test_many_at_once_are_trained_as_one_by_one(name: str) -> None:
     assert all(np.array_equal(one, other) for one, other in zip(vectors, before, strict=True))
     again = train_many(task, vectors, shards, how, [4, 3, 2, 1])
     assert [result.vector.tobytes() for result in again] == [result.vector.tobytes() for result in actual]
+
+
+class Wide(nn.Module):
+    """A perceptron that is too large for a stack of gradients. ``middle`` computes with its second layer."""
+
+    def __init__(self, middle: Callable[[nn.Linear, Tensor], Tensor]) -> None:
+        super().__init__()
+        self.first = nn.Linear(PIXELS, 200)
+        self.second = nn.Linear(200, 200, bias=False)
+        self.out = nn.Linear(200, CLASSES)
+        self.middle = middle
+
+    def forward(self, features: Tensor) -> Tensor:
+        outputs: Tensor = self.out(self.middle(self.second, self.first(features).tanh_()))
+        return outputs
+
+
+@pytest.mark.parametrize(
+    ("middle", "is_stacked"),
+    [
+        pytest.param(lambda layer, rows: rows + layer(input=rows).view(-1).view_as(rows), True, id="residual"),
+        pytest.param(lambda layer, rows: layer(rows - rows.mean(0)), True, id="examples affect each other"),
+        pytest.param(lambda layer, rows: layer(rows) * layer.weight.detach().max(), True, id="reads a weight"),
+        pytest.param(lambda layer, rows: layer(layer(rows)), False, id="twice"),
+        pytest.param(lambda layer, rows: layer(rows) @ layer.weight, False, id="another use"),
+        pytest.param(lambda layer, rows: layer(rows[:, None])[:, 0], False, id="sequence"),
+        pytest.param(lambda layer, rows: layer(layer(rows) if len(rows) < 8 else rows), False, id="twice at times"),
+    ],
+)
+@pytest.mark.parametrize("counts", [[20], [20, 12, 18, 12, 10]])
+def test_a_larger_perceptron_takes_the_steps_of_plain_sgd(
+    middle: Callable[[nn.Linear, Tensor], Tensor], is_stacked: bool, counts: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task = TorchTask("wide", lambda: Wide(middle), unavailable)
+    shards = [build_shard(count, seed) for seed, count in enumerate(counts)]
+    vectors = draw_vectors(task, len(counts))
+    how = TrainSettings(learning_rate=0.1, batch_size=8, epochs=2)
+    wanted = train_alone(task, vectors, shards, how, counts)
+    if is_stacked:
+        monkeypatch.setattr(task, "train", None)
+    require_alike(train_many(task, vectors, shards, how, counts), wanted)
+
+
+@pytest.mark.parametrize("setting", ["momentum", "weight_decay", "proximal_mu", "clip_norm"])
+@pytest.mark.parametrize("width", [8, 2_000])
+def test_a_perceptron_obeys_each_addition_to_sgd(setting: str, width: int) -> None:
+    task = TorchTask("perceptron", lambda: build_mlp(PIXELS, (width,), CLASSES), unavailable)
+    shards = [build_shard(16, seed) for seed in range(2)]
+    vectors = draw_vectors(task, 2)
+    how = TrainSettings(batch_size=8, **{setting: 0.3})  # type: ignore[arg-type]
+    require_alike(train_many(task, vectors, shards, how, [1, 2]), train_alone(task, vectors, shards, how, [1, 2]))
 
 
 def test_a_perceptrons_hook_counts_although_it_changes_nothing_at_first() -> None:
