@@ -64,19 +64,13 @@ class LinearSgd:
             for prefix, layer in self._layers.items()
         }
         self._module.train()
-        if len(features) > 1:
-            outputs, inputs = vmap(self._forward)(weights, zeros, features)
-            losses = compute_stack_losses(loss, outputs, labels)
-        else:  # vmap would cost a single model as much time as this class saves
-            zeros = _take_first(zeros)
-            outputs, inputs = self._forward(_take_first(weights), zeros, features[0])
-            losses = loss(outputs, labels[0]).reshape(1)
+        outputs, inputs = vmap(self._forward)(weights, zeros, features)
+        losses = compute_stack_losses(loss, outputs, labels)
         gradients = torch.autograd.grad(losses.sum(), list(zeros.values()))
         for prefix, gradient in zip(zeros, gradients, strict=True):
-            rows = gradient.reshape(*features.shape[:2], -1)  # (M, B, outputs)
-            weights[f"{prefix}weight"].baddbmm_(rows.mT, inputs[prefix].expand(len(rows), -1, -1), alpha=-rate)
+            weights[f"{prefix}weight"].baddbmm_(gradient.mT, inputs[prefix], alpha=-rate)
             if (bias := weights.get(f"{prefix}bias")) is not None:
-                bias.add_(rows.sum(1), alpha=-rate)
+                bias.add_(gradient.sum(1), alpha=-rate)
         return losses.detach()
 
     def _forward(
@@ -105,7 +99,3 @@ class LinearSgd:
         finally:
             for layer in self._layers.values():
                 del vars(layer)["forward"]
-
-
-def _take_first(stacks: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    return {name: stack[0] for name, stack in stacks.items()}

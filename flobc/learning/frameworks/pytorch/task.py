@@ -114,8 +114,10 @@ _NO_LOSS = 1e-6
 """Blocks state a smaller loss as 0."""
 # With more parameters, a step of eight models at once does not fit into the cache (`flobc docs own-model`).
 _LARGEST_TOGETHER = 32_768
-# Plain SGD stores no gradients for a perceptron. Two models of this size fill a pass of the simulator.
-_LARGEST_PERCEPTRON = 524_288
+# Plain SGD stores no gradients for a perceptron. Four models of this size fill a pass of the simulator.
+_LARGEST_PERCEPTRON = 262_144
+# Two larger perceptrons are slower in one pass than one by one.
+_FEWEST_PERCEPTRONS = 3
 _NO_MASK_METRIC = "Blocks state no accuracy of pixels, because it hides missed regions; add metrics=['dice']."
 
 
@@ -624,23 +626,27 @@ class TorchTask:
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
     ) -> list[TrainResult]:
         """Train each vector on its own shard, all in one pass if that is faster."""
-        results = None
-        # Clipping the gradient of a stack would use one norm for all its models together.
-        plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
-        is_small = self.model_info().total_size <= _LARGEST_TOGETHER
-        # A larger perceptron gains even alone, as when a validator trains it.
-        gains = len(vectors) > 1 if is_small else bool(vectors) and _is_plain_sgd(settings)
-        if gains and plain and not settings.micro_batch_size and all(map(self.prefers_many, shards)):
-            public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
-            is_linear_sgd = self._is_perceptron and _is_plain_sgd(settings)
-            if is_linear_sgd or is_small:
-                results = self._ensemble().train_many(
-                    vectors, shards, settings, public, self._objective.loss, is_linear_sgd=is_linear_sgd
-                )
+        results = self._train_together(vectors, shards, settings, seeds) if len(vectors) > 1 else None
         if results is None:
             pairs = zip(vectors, shards, seeds, strict=True)
             results = [self.train(vector, shard, settings, seed) for vector, shard, seed in pairs]
         return results
+
+    def _train_together(
+        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+    ) -> list[TrainResult] | None:
+        """Train several vectors in one pass. Return None if that is impossible or slower."""
+        # Clipping the gradient of a stack would use one norm for all its models together.
+        plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
+        if not plain or settings.micro_batch_size or not all(map(self.prefers_many, shards)):
+            return None
+        is_linear_sgd = self._is_perceptron and _is_plain_sgd(settings)
+        is_small = self.model_info().total_size <= _LARGEST_TOGETHER
+        if not is_small and (not is_linear_sgd or len(vectors) < _FEWEST_PERCEPTRONS):
+            return None
+        public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
+        loss = self._objective.loss
+        return self._ensemble().train_many(vectors, shards, settings, public, loss, is_linear_sgd=is_linear_sgd)
 
     def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
         """Score each vector, all in one pass if that is faster."""

@@ -310,7 +310,7 @@ class _Pool:
             _take_used(shard) if seen < len(shard.labels) else shard
             for shard, seen in zip(shards, self.seen.tolist(), strict=True)
         ]
-        self._features = torch.cat([part.features for part in parts]) if len(parts) > 1 else parts[0].features
+        self._features = torch.cat([part.features for part in parts])
         self._labels = torch.cat([part.labels for part in parts])
         counts = np.array([len(part.labels) for part in parts])
         order = torch.cat([order for part in parts for order in part.orders]).numpy()

@@ -90,7 +90,7 @@ ALONE = {
     "batch_norm": lambda: nn.Sequential(nn.Linear(PIXELS, 8), nn.BatchNorm1d(8), nn.Linear(8, CLASSES)),
     "peeking": Peeking,
     "large": lambda: nn.Sequential(nn.Linear(PIXELS, 2_000), nn.LayerNorm(2_000), nn.Linear(2_000, CLASSES)),
-    "huge perceptron": lambda: build_mlp(PIXELS, (30_000,), CLASSES),
+    "huge perceptron": lambda: build_mlp(PIXELS, (14_000,), CLASSES),
 }
 TASKS = {name: TorchTask(name, build, unavailable) for name, build in (TOGETHER | ALONE).items()}
 
@@ -172,10 +172,10 @@ class Wide(nn.Module):
         pytest.param(lambda layer, rows: layer(layer(rows) if len(rows) < 8 else rows), False, id="twice at times"),
     ],
 )
-@pytest.mark.parametrize("counts", [[20], [20, 12, 18, 12, 10]])
 def test_a_larger_perceptron_takes_the_steps_of_plain_sgd(
-    middle: Callable[[nn.Linear, Tensor], Tensor], is_stacked: bool, counts: list[int], monkeypatch: pytest.MonkeyPatch
+    middle: Callable[[nn.Linear, Tensor], Tensor], is_stacked: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    counts = [20, 12, 18, 12, 10]
     task = TorchTask("wide", lambda: Wide(middle), unavailable)
     shards = [build_shard(count, seed) for seed, count in enumerate(counts)]
     vectors = draw_vectors(task, len(counts))
@@ -190,10 +190,10 @@ def test_a_larger_perceptron_takes_the_steps_of_plain_sgd(
 @pytest.mark.parametrize("width", [8, 2_000])
 def test_a_perceptron_obeys_each_addition_to_sgd(setting: str, width: int) -> None:
     task = TorchTask("perceptron", lambda: build_mlp(PIXELS, (width,), CLASSES), unavailable)
-    shards = [build_shard(16, seed) for seed in range(2)]
-    vectors = draw_vectors(task, 2)
+    shards = [build_shard(16, seed) for seed in range(3)]
+    vectors = draw_vectors(task, 3)
     how = TrainSettings(batch_size=8, **{setting: 0.3})  # type: ignore[arg-type]
-    require_alike(train_many(task, vectors, shards, how, [1, 2]), train_alone(task, vectors, shards, how, [1, 2]))
+    require_alike(train_many(task, vectors, shards, how, [1, 2, 3]), train_alone(task, vectors, shards, how, [1, 2, 3]))
 
 
 def test_a_perceptrons_hook_counts_although_it_changes_nothing_at_first() -> None:

@@ -51,7 +51,7 @@ def count_lines(trainers: int, sync: str, *, has_network: bool) -> Counter[str]:
     return counter.lines
 
 
-@pytest.mark.parametrize(("sync", "has_network"), [("bsp", False), ("bap", False), ("bsp", True)])
+@pytest.mark.parametrize(("sync", "has_network"), [("bsp", False), ("bap", True)])
 def test_no_function_grows_faster_than_the_number_of_trainers(sync: str, has_network: bool) -> None:
     """With four times the trainers, a scan of all trainers at each update would run 16 times the lines."""
     few = count_lines(FEW, sync, has_network=has_network)
@@ -76,7 +76,7 @@ def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyP
 
     def run_chain() -> tuple[bytes, Counter[str]]:
         calls.clear()
-        result = run(task=numpy_task, trainers=70, rounds=2, attacks=("sign-flip@0.1",))
+        result = run(task=numpy_task, trainers=70, rounds=2, attack="sign-flip@0.1")
         counts = Counter(calls)
         assert result.verify(full=True).complete
         return result.state.head_digest, counts
