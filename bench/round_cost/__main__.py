@@ -18,7 +18,7 @@ from typing import Any
 
 import numpy as np
 
-from bench.peers.environment import ensure_environment
+from bench.peers.environment import ensure_environment, say
 from bench.support.perceptrons import WORKLOADS, Workload
 from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
 from flobc.text.formatting import build_table
@@ -62,6 +62,8 @@ def measure(name: str, peer: Path, options: argparse.Namespace) -> dict[str, dic
             passes.setdefault("flobc", []).append(ours)
             if name != WITHOUT_PEER:
                 passes.setdefault("pfl", []).append(run_program(peer, "-m", "bench.peers.pfl_rounds", name, data))
+            times = ", ".join(f"{side} {reports[-1]['round_ms']:.0f} ms" for side, reports in passes.items())
+            say(f"{name}, pass {number + 1}: {times}")
     return {
         side: {key: statistics.median(each[key] for each in reports) for key in reports[0]}
         for side, reports in passes.items()

@@ -76,7 +76,7 @@ def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyP
 
     def run_chain() -> tuple[bytes, Counter[str]]:
         calls.clear()
-        result = run(task=numpy_task, trainers=70, rounds=2, attack="sign-flip@0.1")
+        result = run(task=numpy_task, trainers=70, rounds=2, attack="sign_flip@0.1")
         counts = Counter(calls)
         assert result.verify(full=True).complete
         return result.state.head_digest, counts
