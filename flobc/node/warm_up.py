@@ -43,7 +43,9 @@ def warm_up_validator(genesis: Genesis) -> None:
     engine = UpdateEngine(tiny)
     engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
     if tiny.params.scoring.mode == "joint":
-        engine.multiply([header], lambda *_: chunks, [model], lambda _, decode: decode())
+        engine.multiply(
+            [header], lambda *_: chunks, [model], lambda _, decode: decode(), lambda _index, _first, decode: decode()
+        )
     inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
     sources = Sources(lambda *_: chunks, lambda _: model)
     params = tiny.params

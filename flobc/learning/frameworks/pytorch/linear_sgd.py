@@ -51,9 +51,7 @@ class LinearSgd:
             has_other_uses = loss(self._module(features), labels).requires_grad
         return not has_other_uses and sorted(calls) == sorted((prefix, (len(features),)) for prefix in self._layers)
 
-    def step(
-        self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, loss: Measure, rate: float
-    ) -> Tensor:
+    def step(self, weights: dict[str, Tensor], features: Tensor, labels: Tensor, loss: Measure, rate: float) -> Tensor:
         """Change ``weights`` in place by one step, and return the loss of each model before it: (M,).
 
         **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` (M, ...).
