@@ -49,7 +49,8 @@ class NodeClock:
 
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the node's clock has advanced by ``delay_ms``."""
-        self._simulation.call_later(delay_ms * PPM // (PPM + self._drift_ppm), lambda: self._do(callback))
+        # Rounded up, or a node with a fast clock that waits for 1 ms would keep the virtual time from advancing.
+        self._simulation.call_later(-(-delay_ms * PPM // (PPM + self._drift_ppm)), lambda: self._do(callback))
 
     def post(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` in the next turn of the loop."""

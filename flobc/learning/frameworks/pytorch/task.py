@@ -637,7 +637,7 @@ class TorchTask:
     ) -> list[TrainResult] | None:
         """Train several vectors in one pass. Return None if that is impossible or slower."""
         # Clipping the gradient of a stack would use one norm for all its models together.
-        plain = not self.has_own_loop and not settings.clip_norm and settings.autocast == "none"
+        plain = not settings.clip_norm and settings.autocast == "none"
         if not plain or settings.micro_batch_size or not all(map(self.prefers_many, shards)):
             return None
         is_linear_sgd = self._is_perceptron and _is_plain_sgd(settings)
