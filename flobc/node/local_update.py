@@ -79,7 +79,6 @@ class Training:
     - ``continues``: whether the next training may start from the trained vector.
     - ``seed``: the public seed, for the order of batches.
     - ``secret``: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
-    - ``is_seeded``: whether ``secret`` follows from the run's seed, and so hides nothing.
     - ``state``: the trainer's own state, or None if the task has none.
     - ``feedback``: the results of the evaluations of earlier rounds, if the task uses them.
     """
@@ -96,7 +95,6 @@ class Training:
     secret: bytes = field(default=b"", repr=False)
     state: bytes | None = field(default=None, repr=False)
     feedback: Sequence[bytes] = field(default=(), repr=False)
-    is_seeded: bool = False
 
     def get_start(self, base: Vector) -> Vector:
         """Return the vector to start from; ``base`` is the certified model. **Shapes**: (D,)."""
@@ -105,7 +103,7 @@ class Training:
     def build_task_seed(self) -> int:
         """Return the seed that the task gets (PRIV-14). Without a secret, this is the public seed."""
         # With the model's digest, a chain that starts again from the same genesis gets new noise for other models.
-        return SecretSeed(self.seed, self.secret, self.is_seeded).derive(self.model.hex()) if self.secret else self.seed
+        return SecretSeed(self.seed, self.secret).derive(self.model.hex()) if self.secret else self.seed
 
 
 @dataclass(frozen=True)

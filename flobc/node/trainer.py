@@ -71,7 +71,6 @@ class TrainerContext:
         max_updates: How many updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17).
         noise_key: The key from which all noise of a training follows. If it is None, each trainer uses its own.
         states: Where trainers keep their own states, or None if the task has none.
-        is_seeded: Whether all noise follows from ``seed``, as in simulations.
         feedback: The results of the evaluations of the models 1, 2 and so on, if the task uses them. The list grows.
     """
 
@@ -83,7 +82,6 @@ class TrainerContext:
     max_updates: int | None = None
     noise_key: Identity | None = None
     states: LocalStateStore | None = None
-    is_seeded: bool = False
     feedback: Sequence[bytes] = ()
 
 
@@ -348,7 +346,6 @@ class TrainerNode:
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
             state=None if states is None else states.read(member.index, duty.base_height + 1, duty.k),
-            is_seeded=learning.is_seeded,
             feedback=learning.feedback[: duty.base_height],
         )
         training = member.maker.prepare(training)

@@ -6,6 +6,7 @@ A release runs only chains of its own protocol version. It reads the models, stu
 from __future__ import annotations
 
 import re
+from types import ModuleType
 
 from flobc.errors import DataError, OldVersionError, UnknownVersionError
 from flobc.version import __version__
@@ -47,7 +48,7 @@ def is_current(version: int) -> bool:
 
 def is_readable(version: int) -> bool:
     """Return whether this release knows the layouts of this protocol version."""
-    return is_current(version) or version in (versions["protocol"] for versions in _load_releases().values())
+    return is_current(version) or version in _load_releases().LAYOUTS
 
 
 def is_unknown(version: int) -> bool:
@@ -63,7 +64,7 @@ def describe_protocol(version: int, release: str | None = None) -> str:
     own = f"this is FLoBC {__version__} with protocol version {PROTOCOL_VERSION}"
     if is_unknown(version):
         return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({own})"
-    if releases := [name for name, versions in _load_releases().items() if versions["protocol"] == version]:
+    if releases := [name for name, versions in _load_releases().RELEASES.items() if versions["protocol"] == version]:
         return f"the old protocol version {version}, which needs FLoBC {releases[-1]} ({own})"
     return f"the old protocol version {version}, which no release has, so it needs the source that wrote it ({own})"
 
@@ -116,12 +117,12 @@ def find_release(data: object) -> str | None:
 def _name_later(release: str | None) -> str:
     return (
         "a later release"
-        if release is None or release in (*_load_releases(), __version__)
+        if release is None or release in (*_load_releases().RELEASES, __version__)
         else f"FLoBC {release} or later"
     )
 
 
-def _load_releases() -> dict[str, dict[str, int]]:
-    from flobc.protocol.releases import RELEASES  # noqa: PLC0415 - with all old layouts, which no running node needs
+def _load_releases() -> ModuleType:
+    from flobc.protocol import releases  # noqa: PLC0415 - it has all old layouts, which no running node needs
 
-    return RELEASES
+    return releases

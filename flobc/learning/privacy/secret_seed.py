@@ -16,28 +16,25 @@ class SecretSeed(int):
     """A secret integer of 63 bits, which every library accepts as a seed.
 
     ``public`` follows from the run's seed, the trainer's number and the round. It is for random numbers that protect
-    nothing, such as the order of batches. ``secret`` has 32 bytes. ``is_seeded`` is set if it follows from the run's
-    seed too, as with ``--task-noise seeded``.
+    nothing, such as the order of batches. ``secret`` has 32 bytes.
     """
 
     public: int
-    is_seeded: bool
     _secret: bytes
 
-    def __new__(cls, public: int, secret: bytes, is_seeded: bool = False) -> SecretSeed:
+    def __new__(cls, public: int, secret: bytes) -> SecretSeed:
         """Return the seed that follows from ``secret``. Its value does not depend on ``public``."""
         seed = super().__new__(cls, int.from_bytes(_expand(secret, "value", 8), "big") >> 1)
         seed.public = public
-        seed.is_seeded = is_seeded
         seed._secret = secret
         return seed
 
     def __reduce__(self) -> tuple[type[SecretSeed], tuple[int, bytes, bool]]:
-        return SecretSeed, (self.public, self._secret, self.is_seeded)
+        return SecretSeed, (self.public, self._secret)
 
     def derive(self, label: str) -> SecretSeed:
         """Return an independent secret seed with the same public part."""
-        return SecretSeed(self.public, _expand(self._secret, f"seed/{label}", 32), self.is_seeded)
+        return SecretSeed(self.public, _expand(self._secret, f"seed/{label}", 32))
 
     def generate_state(self, words: int) -> npt.NDArray[np.uint32]:
         """Return secret words for the whole state of a generator. **Shapes**: (words,)."""

@@ -232,7 +232,6 @@ class SimulationEngine:
                 max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
                 noise_key=stores.noise_key,
                 states=self._states.files,
-                is_seeded=stores.noise_key is None,
                 feedback=self._states.feedback,
             ),
             identities=prepared.trainers,

@@ -98,7 +98,7 @@ class TracedScorer:
 
 
 class TracedLog:
-    """Appends records to the log, with the trace of each vote, ready and seal."""
+    """Appends records to the log, with the trace of each listed update, ready and seal."""
 
     def __init__(self, outbox: Outbox, traces: ValidatorTraces, get_state: Callable[[], ChainState]) -> None:
         self._get_state = get_state
@@ -109,8 +109,11 @@ class TracedLog:
         """Append a record. The record's spans end when Kafka acknowledges the record."""
         if value[0] not in (VOTES, READY, SEAL):
             return self._outbox.append(key, value)
-        spans = list(self._start(decode_record(value)))
-        answer = self._outbox.append(key, value, [span.trace for span in spans])
+        message = decode_record(value)
+        spans = list(self._start(message))
+        # An update's trace travels only with its header. With each vote, it would take 70 times the vote's bytes.
+        sent = spans[: len(message.headers)] if isinstance(message, VoteBatch) else spans
+        answer = self._outbox.append(key, value, [span.trace for span in sent])
         answer.add_done_callback(lambda done: _end(spans, done))
         return answer
 
