@@ -115,6 +115,8 @@ class Script(Partitioned):
 
     def assign_all_nodes(self): ...
 
+    def count_training(self): ...
+
     def list_stopped(self):
         return []
 

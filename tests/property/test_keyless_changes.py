@@ -21,13 +21,14 @@ from flobc.errors import FlobcError
 from flobc.studies.site.study_export import _read_outcome, write_results
 from flobc.studies.site.study_results import build_results, read_delivery
 from tests.releases.checks import flobc
+from tests.releases.files import make_files
 from tests.releases.sites import read_facts
 from tests.vectors.make_studies import unpacked_release
 
 pytestmark = pytest.mark.slow
 
-FORGERIES = 1000
-KINDS = ("model", "study", "export", "archive", "run")
+FORGERIES = 1020
+KINDS = ("model", "study", "export", "archive", "run", "old study")
 NAMES = ("notes.txt", ".hidden", "._genesis", "model.sig", "ignored.json", "config.json", "initial/x", "studies/x/y")
 
 
@@ -65,9 +66,12 @@ def write_tree(tree, folder):
 def genuine(tmp_path_factory):
     """The files of each kind, with the auditor's options."""
     root = tmp_path_factory.mktemp("genuine")
+    make_files(root / "release")
+    (root / "release" / "results").rename(root / "study")
+    federation = ["--federation", read_facts(root / "release")["federation"]]
     with unpacked_release() as release:
-        flobc("study", "export", "relapse", "--out", root / "study", "--dir", release / "sites" / "north")
-        federation = ["--federation", read_facts(release)["federation"]]
+        shutil.copytree(release / "results", root / "old study")
+        old = ["--federation", read_facts(release)["federation"]]
     flobc("model", "export", root / "study", "--out", root / "model")
     flobc("chain", "archive", root / "study", "--out", root / "archive")
     flobc(
@@ -76,7 +80,8 @@ def genuine(tmp_path_factory):
     (root / "export").mkdir()
     flobc("chain", "export", root / "run", "--readable", "--out", root / "export" / "chain.zip")
     chain = ["--full", "--chain-id", json.loads(flobc("verify", root / "run", "--json", "--quiet"))["chain"]]
-    return {kind: (read_tree(root / kind), chain if kind in ("run", "export") else federation) for kind in KINDS}
+    options = {"run": chain, "export": chain, "old study": old}
+    return {kind: (read_tree(root / kind), options.get(kind, federation)) for kind in KINDS}
 
 
 def edit(content, draw):

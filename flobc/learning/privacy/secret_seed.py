@@ -29,7 +29,7 @@ class SecretSeed(int):
         seed._secret = secret
         return seed
 
-    def __reduce__(self) -> tuple[type[SecretSeed], tuple[int, bytes, bool]]:
+    def __reduce__(self) -> tuple[type[SecretSeed], tuple[int, bytes]]:
         return SecretSeed, (self.public, self._secret)
 
     def derive(self, label: str) -> SecretSeed:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.adapters.grpc import Timeouts, clients
+from flobc.adapters.grpc import Timeouts, ledger_client
 from flobc.adapters.grpc.clients import require_block_layout
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.errors import DataError
@@ -69,7 +69,7 @@ def test_a_client_refuses_it(simulation: ExploredChain, monkeypatch: pytest.Monk
         simulation.blocks.lies[3] = LIES["votes"]
         with pytest.raises(DataError, match="differ in number"):
             ledger.get_block(3)
-        monkeypatch.setattr(clients, "MAX_BLOCK_BYTES", 1000)
+        monkeypatch.setattr(ledger_client, "MAX_BLOCK_BYTES", 1000)
         with pytest.raises(DataError, match="above the 1000 that are accepted"):
             ledger.get_block(2)
     finally:

@@ -31,7 +31,7 @@ from flobc.study_proof.documents import decode_document
 from flobc.study_proof.proof import StudyProof, read_proof
 from flobc.study_proof.records import Status, sign_record
 from tests.releases.checks import changed, flobc
-from tests.vectors.make_studies import unpacked_release
+from tests.releases.files import make_files
 
 SHIPPED = "synthetic:examples=400,features=2,classes=2"
 MARK = "open('mark', 'w').close()\n"
@@ -57,19 +57,19 @@ def ask(line):
 
 
 @pytest.fixture(scope="module")
-def exported():
+def exported(tmp_path_factory):
     """A study in which east has withdrawn and north has finished. The exporter claims that west forged a report."""
-    with unpacked_release() as release:
-        proof = decode_document(StudyProof, (release / "results/study.json").read_bytes(), "")
-        left = Status(read_proof(proof).proposed.id, "withdrawn", "<b>Ethics</b>")
-        records = tuple(
-            sign_record(SiteDirectory(release / "sites" / name).load_secrets().identity, proof.federation.id, status)
-            for name, status in (("east", left), ("north", replace(left, state="finished", reason="")))
-        )
-        folder = shutil.copytree(release / "sites/north/public/results/relapse", release / "sent/study")
-        write_study_export(OutcomeProof(proof, records, (IgnoredReport("west", "forged"),)), folder)
-        shutil.copy(release / "federation.json", folder.parent)
-        yield folder.parent
+    make_files(release := tmp_path_factory.mktemp("release"))
+    proof = decode_document(StudyProof, (release / "results/study.json").read_bytes(), "")
+    left = Status(read_proof(proof).proposed.id, "withdrawn", "<b>Ethics</b>")
+    records = tuple(
+        sign_record(SiteDirectory(release / "sites" / name).load_secrets().identity, proof.federation.id, status)
+        for name, status in (("east", left), ("north", replace(left, state="finished", reason="")))
+    )
+    folder = shutil.copytree(release / "sites/north/public/results/relapse", release / "sent/study")
+    write_study_export(OutcomeProof(proof, records, (IgnoredReport("west", "forged"),)), folder)
+    shutil.copy(release / "federation.json", folder.parent)
+    return folder.parent
 
 
 @pytest.fixture

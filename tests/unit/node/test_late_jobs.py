@@ -31,7 +31,7 @@ def test_a_missing_model_is_a_warning_only_while_the_round_is_open(
 
     chain = Chain(4, 2)
     jobs = []
-    follower = SimpleNamespace(state=chain.state, is_waiting=lambda *_: True)
+    follower = SimpleNamespace(state=chain.state, is_waiting=lambda *_: True, vote_delay_ms=50)
     clock = SimpleNamespace(now_ms=0, call_later=lambda *_: None, submit=lambda *job: jobs.append(job))
     scorer = SimpleNamespace(evaluate=evaluate, max_jobs=1, batch_size=1)
     ValidatorNode(Environment(follower, clock, Durations(0)), chain.validators[0], scorer, MemorySeals()).step()
