@@ -288,7 +288,7 @@ A [load test](load-tests.md) says which role limits a round.
   Every ledger reads the whole log.
 
 Scorers divide the trainers among them. They help most with large updates and with `--scoring alone`. With updates of
-40 kB, two thirds of a validator's work are in its main process, so more than two gain little. Only the first scorer
+40 kB, two thirds of a validator's work are in its main process, which no further scorer relieves. Only the first scorer
 evaluates and trains the round's model, and runs rules that compare updates, such as `median`.
 
 ## Formulas
