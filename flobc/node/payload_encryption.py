@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -29,7 +29,11 @@ from flobc.protocol.params import MAX_TRAINERS
 _SESSION_CONTEXT_BYTES = 64
 """The context of a session is the beginning of that of its updates: the chain and the trainer."""
 
-_encode_boxes = lru_cache(maxsize=MAX_TRAINERS)(encode_keys)
+
+@lru_cache(maxsize=MAX_TRAINERS)
+def _get_box_encoder(owner: bytes) -> Callable[[bytes, tuple[bytes, ...]], bytes]:
+    """Return ``encode_keys`` for one trainer. It keeps the boxes of the newest session, because they are dear."""
+    return lru_cache(maxsize=1)(lambda session, recipients: encode_keys(session, owner, recipients))
 
 
 def encrypt_chunks(
@@ -48,7 +52,7 @@ def encrypt_chunks(
     owner = context[:_SESSION_CONTEXT_BYTES]
     session = trainer.derive_secret(tagged("Session", owner + b"".join(recipients)))
     secret = derive_update_secret(session, context, nonce)
-    keys = UpdateKeys(nonce, compute_check(secret, context), _encode_boxes(session, owner, tuple(recipients)))
+    keys = UpdateKeys(nonce, compute_check(secret, context), _get_box_encoder(owner)(session, tuple(recipients)))
     encrypted = for_each(places, lambda index: encrypt_chunk(secret, context, index, chunks[index]))
     return (b"".join(keys), *encrypted)
 
@@ -149,7 +153,7 @@ class PayloadReader:
         for reader in self._list_keys():
             secret = None
             if not recipients:
-                secret = open_box(boxes, owner, [reader], self._genesis.validators)
+                secret = open_box(boxes, owner, reader, self._genesis.validators)
             elif reader.public_key in recipients and not (secret := unwrap_secret(boxes, owner, recipients, reader)):
                 raise PayloadFault("bad_keys", "the trainer did not give the same secret to every validator")
             if secret is not None:

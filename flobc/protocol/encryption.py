@@ -20,7 +20,7 @@ chunks.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -78,10 +78,8 @@ def is_secret_of(keys: bytes, context: bytes, recipients: Sequence[bytes], secre
     return encode_keys(secret, context, recipients) == keys
 
 
-def open_box(
-    keys: bytes, context: bytes, readers: Iterable[Identity], validators: Sequence[bytes] = ()
-) -> bytes | None:
-    """Return the secret in the first box that one of the ``readers`` can open, or None if there is none.
+def open_box(keys: bytes, context: bytes, reader: Identity, validators: Sequence[bytes]) -> bytes | None:
+    """Return the secret in the first box that the ``reader`` can open, or None if there is none.
 
     ``validators`` are signing keys in the likely order of the boxes. For such a key, its own place is tried first.
 
@@ -91,15 +89,14 @@ def open_box(
         decoded = decode(Boxes, keys)
     except RemoteProtocolError:
         return None
-    for reader in readers:
-        shared = reader.agree(decoded.point)
-        if shared is None:
-            return None
-        own = validators.index(reader.public_key) if reader.public_key in validators else 0
-        for box in (*decoded.boxes[own:], *decoded.boxes[:own]):
-            secret = _mask(box, shared, decoded.point, reader.public_key)
-            if decoded.point == compute_point(_derive("BoxScalar", secret + context)):
-                return secret
+    shared = reader.agree(decoded.point)
+    if shared is None:
+        return None
+    own = validators.index(reader.public_key) if reader.public_key in validators else 0
+    for box in (*decoded.boxes[own:], *decoded.boxes[:own]):
+        secret = _mask(box, shared, decoded.point, reader.public_key)
+        if decoded.point == compute_point(_derive("BoxScalar", secret + context)):
+            return secret
     return None
 
 
