@@ -19,7 +19,6 @@ from flobc.preparation.resolve import COMPRESS_FROM, choose_codec
 from flobc.protocol.params import ChainParams
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
-from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync_schemes import SyncParams
 from flobc_ledger.pruning import STEPS
 from flobc_validator.service import FEWEST_STEPS
@@ -161,7 +160,7 @@ def compute_redis_disk(chain: Deployment) -> float:
 def compute_validator_disk(chain: Deployment) -> float:
     """A validator's disk: the updates of three rounds, four models, three states of the optimiser, and its steps."""
     updates = (chain.late_rounds + 1 + LINGERING_ROUNDS) * chain.trainers
-    models = min(chain.late_rounds + 1, MAX_BASES) + 3
+    models = chain.late_rounds + 4  # earlier bases stay only if updates are scored alone
     steps = max(FEWEST_STEPS, chain.steps_per_model) + 1
     return (updates + steps) * chain.update_bytes + models * chain.model_bytes + 3 * chain.state_bytes
 

@@ -8,9 +8,8 @@ from typing import Protocol
 
 from flobc.ports.stores import PayloadStore
 from flobc.protocol.blocks import Header
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state import ChainState, find_oldest_open_base
 from flobc.protocol.messages import UpdateHeader, compute_update_id
-from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams, get_scheme, is_base_allowed
 
 LINGERING_ROUNDS = 2
@@ -49,13 +48,15 @@ class Retention:
 
     If ``payloads`` is set, the payloads of updates that no validator needs any more are deleted from this store. If it
     is None, all payloads are kept, so that models can be recomputed later. The steps of the newest ``kept_steps``
-    blocks stay, for ledgers that are behind; None keeps all. The model of ``best_height`` stays too.
+    blocks stay, for ledgers that are behind; None keeps all. The model of ``best_height`` stays too. If trainers
+    read the same store, set ``serves_trainers``: the models from which they may still train then stay under any scoring.
     """
 
     def __init__(
         self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes, kept_steps: int | None = 0
     ) -> None:
         self.best_height = 0
+        self.serves_trainers = False
         self._held = held
         self._payloads = payloads
         self._models = {0: initial_model}
@@ -92,7 +93,7 @@ class Retention:
         def is_allowed(base: int) -> bool:
             return base > height or is_base_allowed(sync, base, height)
 
-        self._drop_models(height, is_allowed)
+        self._drop_models(state)
         settled = {decision.update for decision in state.head.body.decisions}
         settled |= {update for update, base in self._open.items() if not is_allowed(base)}
         for update in settled:
@@ -101,11 +102,14 @@ class Retention:
         if len(self._settled) > LINGERING_ROUNDS:
             self._drop_updates(self._settled.popleft())
 
-    def _drop_models(self, height: int, is_allowed: Callable[[int], bool]) -> None:
-        bases = [base for base in self._models if base <= height and is_allowed(base)][-MAX_BASES:]
-        newer = [base for base in self._models if base > height]
-        keep = {0, self.best_height, max(0, height - 1), *bases, *newer}
-        self._models = {base: model for base, model in self._models.items() if base in keep}
+    def _drop_models(self, state: ChainState) -> None:
+        height = state.height
+        oldest = height
+        if self.serves_trainers:
+            oldest = find_oldest_open_base(state.params, state.core.trainers.values(), height)
+        # The model before a base shows the last step.
+        kept = {at: model for at, model in self._models.items() if at >= oldest - 1 or at in (0, self.best_height)}
+        self._models = kept | state.core.base_models
         # A validator that is one block behind still asks for the moments of the block before the newest.
         self._moments = {at: moments for at, moments in self._moments.items() if at >= height - 1}
         self._held.keep_models(frozenset(self._models.values()).union(self._steps, *self._moments.values()))

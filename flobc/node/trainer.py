@@ -176,6 +176,7 @@ class TrainerNode:
 
     ``on_clipped`` is called with the number of values that secure aggregation clipped in an update, unless it is 0.
     ``on_trained`` is called when a training ends. Only this and a new state of the chain need a ``step``.
+    ``on_abandoned`` is called with the height of a base that has become too old before the first update from it.
     """
 
     def __init__(
@@ -202,6 +203,7 @@ class TrainerNode:
             self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
         self.on_clipped: Callable[[int], None] = lambda _: None
         self.on_trained: Callable[[], None] = lambda: None
+        self.on_abandoned: Callable[[int], None] = lambda _: None
         self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
         self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
@@ -319,6 +321,8 @@ class TrainerNode:
         return current is None or not rules.is_of_use(self._role, self._state, current.base_height)
 
     def _start(self, duty: Train) -> None:
+        if self._current is not None and self._current.k == 0:
+            self.on_abandoned(self._current.base_height)
         self._current = duty
         environment = self._environment
         learning = self._learning

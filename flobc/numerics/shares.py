@@ -6,7 +6,7 @@ This needs only integers, so a verifier that recomputes no model does not load n
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ def are_shares_possible(
         if not is_kept and (value or treatment != ("left_out" if is_given else before)):
             return False
         selected += is_kept
-    if traits.selects and selected != count_selected(rule, mixture.weights):
+    if traits.selects and selected != count_selected(deduct_far(rule, weights, mixture.weights), mixture.weights):
         return False
     return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
 
@@ -114,7 +114,7 @@ def mix_by_norms(
     if clips is not None:
         factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
     near = _leave_out_far(weights, factors, norms) if get_traits(rule.name).reweighs else weights
-    name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
+    name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(deduct_far(rule, weights, near)) else rule.name
     traits = get_traits(name)
     clipped = _clip(near, factors, norms) if traits.clips else factors
 
@@ -128,6 +128,11 @@ def mix_by_norms(
     return Mixture(name, near, clipped, [get_treatment(at) for at in range(len(weights))])
 
 
+def deduct_far(rule: RuleSpec, weights: Sequence[int], near: Sequence[int]) -> RuleSpec:
+    """Return the rule for the updates with a weight in ``near``. The others count as malicious ones (AGG-31)."""
+    return replace(rule, byzantine=max(0, rule.byzantine - _count_positive(weights) + _count_positive(near)))
+
+
 def _count_positive(weights: Sequence[int]) -> int:
     return sum(weight > 0 for weight in weights)
 
@@ -136,12 +141,16 @@ def _leave_out_far(weights: Sequence[int], discounts: Sequence[int], norms: Sequ
     """Return ``weights``, with 0 for each update whose norm is over ``_FAR`` times the lower median norm (AGG-31).
 
     All distances are computed in one common unit, which depends on the longest update. With such a long update, the
-    unit would be so large that all other updates would look equal.
+    unit would be so large that all other updates would look equal. These get its weight, or an attacker could
+    shorten the step.
     """
     lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
     median = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
     far = _FAR * median or max(lengths, default=0)
-    return [weight if length <= far else 0 for weight, length in zip(weights, lengths, strict=True)]
+    near = [weight if length <= far else 0 for weight, length in zip(weights, lengths, strict=True)]
+    mass = sum(weights)
+    near_mass = max(1, sum(near))
+    return [weight * mass // near_mass for weight in near]
 
 
 def _find_lower_median(lengths: Iterable[int]) -> int:

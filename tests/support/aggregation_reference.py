@@ -59,12 +59,10 @@ def mean_step(column: list[int], weights: list[int]) -> int:
 def median_step(column: list[int], weights: list[int]) -> int:
     """AGG-21."""
     mass = sum(weights)
-    reached = 0
-    for value, weight in sorted(zip(column, weights, strict=True)):
-        reached += weight
-        if 2 * reached >= mass:
-            return (value * mass + ONE // 2) >> 20
-    raise AssertionError("weights sum to nothing")
+    below = {value: sum(w for u, w in zip(column, weights, strict=True) if u <= value) for value in column}
+    lower = min(value for value in column if 2 * below[value] >= mass)
+    upper = min(value for value in column if 2 * below[value] > mass)
+    return (((lower + upper + 1) >> 1) * mass + ONE // 2) >> 20
 
 
 def trimmed_step(column: list[int], weights: list[int], trim_ppm: int) -> int:

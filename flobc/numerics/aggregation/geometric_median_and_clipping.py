@@ -181,8 +181,8 @@ def clip_to_center(products: Gram, weights: Sequence[int]) -> list[int]:
     The center starts at the model. Each step computes the differences between the updates and the center, and clips
     them to the lower median of their lengths. Then it moves the center by their weighted mean.
 
-    **Source**: Karimireddy, He and Jaggi, ICML 2021 (arXiv 2012.10333), equation 6, where the clipping radius is a
-    parameter.
+    **Source**: Karimireddy, He and Jaggi, ICML 2021 (arXiv 2012.10333), equation 6. There, the radius is a parameter,
+    and the center starts at the last round's aggregate.
     """
     shares = [0] * len(weights)
     exact = products.astype(object)

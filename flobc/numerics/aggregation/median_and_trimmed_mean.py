@@ -85,6 +85,7 @@ _BLOCK = 8 * _LANES
 # Number of updates summed together. The last group is filled up with rows of weight 0.
 _GROUP = 4
 _HALF = 1 << 19
+_LARGEST = 2**31 - 1
 
 
 class _Ranks(NamedTuple):
@@ -111,11 +112,12 @@ class _Search(NamedTuple):
 def median_of_rows(model: Float32s, rows: UpdateRows) -> Float32s:
     """Return ``model`` plus a step (AGG-21).
 
-    The step is the weighted lower median of each coordinate, multiplied by the total weight.
+    The step is the weighted median of each coordinate, multiplied by the total weight. If the weight divides evenly
+    between two values, the median is their mean.
     """
     if _suits_network(rows):
         middle = (len(rows.weights) - 1) // 2
-        return _add_ranks_of(model, rows, (middle, middle, 0))
+        return _add_ranks_of(model, rows, (middle, len(rows.weights) // 2, 0))
     scales = (_padded_weights(rows), rows.discounts, rows.mass)
     return add_by_part(model, rows, lambda at, target: _add_median(at, scales, target, _make_blocks(len(scales[0]))))
 
@@ -261,6 +263,23 @@ def _select(values: Int32s, weights: Int32s, threshold: int, search: _Search) ->
 
 
 @kernel
+def _find_next(values: Int32s, weights: Int32s, search: _Search) -> None:
+    """Set ``highest`` to the least of the values above ``lowest``, and ``mass`` to the weight of the other values."""
+    lowest, highest, _, mass = search
+    largest = np.int32(_LARGEST)
+    none = np.int32(0)
+    for j in range(_LANES):
+        highest[j] = largest
+        mass[j] = 0
+    for i in range(len(values)):
+        row = values[i]
+        weight = weights[i]
+        for j in range(_LANES):
+            mass[j] += weight if row[j] <= lowest[j] else none
+            highest[j] = min(highest[j], largest if row[j] <= lowest[j] else row[j])
+
+
+@kernel
 def _add_median(addresses: Int64s, scales: tuple[Int32s, Int32s, int], target: Target, blocks: _Blocks) -> None:
     weights, discounts, mass = scales
     work = blocks.work
@@ -269,8 +288,12 @@ def _add_median(addresses: Int64s, scales: tuple[Int32s, Int32s, int], target: T
         values, units = _values_at(addresses, discounts, start, target, blocks)
         _find_range(values, search.lowest, search.highest)
         _select(values, weights, (mass + 1) // 2, search)
+        _find_next(values[: len(addresses)], weights, search)
         for j in range(min(_LANES, target.stop - start)):
-            add_step(target, start + j, float((np.int64(search.lowest[j]) * mass + _HALF) >> 20), units[j])
+            median = np.int64(search.lowest[j])
+            if 2 * search.mass[j] == mass:
+                median = (median + search.highest[j] + 1) >> 1
+            add_step(target, start + j, float((median * mass + _HALF) >> 20), units[j])
 
 
 @kernel

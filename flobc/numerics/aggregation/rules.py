@@ -48,6 +48,7 @@ from flobc.numerics.shares import (
     RuleSpec,
     Shares,
     count_selected,
+    deduct_far,
     get_traits,
     mix_by_norms,
 )
@@ -114,6 +115,7 @@ def apply_rule(
     steps = _get_steps(mixture.name)
     ties = [(keys[at] if keys else b"", at) for at in rows.positions]
     if steps.reweigh is not None:
+        rule = deduct_far(rule, weights, mixture.weights)
         mixture = _reweigh(mixture, rows, steps.reweigh(rule, rows, [norms[at] for at in rows.positions], ties))
         rows = arrange(rows.source, mixture.weights, mixture.discounts)
     result = steps.combine(rule, model, rows, ties)

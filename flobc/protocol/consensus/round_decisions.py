@@ -51,6 +51,7 @@ from flobc.protocol.consensus.state import (
     KnownHeader,
     PendingUpdate,
     ScoringRound,
+    find_oldest_open_base,
     get_active_trainers,
     is_decided,
 )
@@ -241,6 +242,15 @@ def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
     return {**kept, core.height + 1: bound}
 
 
+def _update_base_models(state: ChainState, trainers: Mapping[bytes, TrainerEntry]) -> dict[int, bytes]:
+    """Return the models against which late updates can be scored after this round (ROUND-4)."""
+    if state.params.scoring.mode != "alone":
+        return {}
+    oldest = find_oldest_open_base(state.params, trainers.values(), state.height + 1)
+    models = state.core.base_models | {state.height: state.head.header.model}
+    return {height: model for height, model in models.items() if height >= oldest}
+
+
 def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[bytes, KnownHeader]:
     """Return the known update headers whose base is still in the staleness window.
 
@@ -304,6 +314,7 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         },
         known=_update_known(state, decisions),
         norm_bounds=_update_norm_bounds(state, body),
+        base_models=_update_base_models(state, trainers),
         reports={},
         timeouts=(),
         grace_timeouts=(),

@@ -17,6 +17,8 @@ transition returns a new state, and a rejected record leaves the old one as it w
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from flobc.protocol.sync_schemes import get_oldest_base
 import dataclasses
 import functools
 import hashlib
@@ -170,7 +172,8 @@ class CoreState:
     updates, and ``forgotten`` the number of the newest request that each validator has carried out. ``grants`` contains
     each validator's newest approval for an auditor. ``samples`` has the trainers that may train from each base height,
     if the params draw only some of them (SYNC-17). ``grace_timeouts`` are the validators that no longer wait for the
-    answers of overdue trainers (SYNC-25).
+    answers of overdue trainers (SYNC-25). ``base_models`` has the earlier models from which an update can still come,
+    by height, if updates are scored alone (ROUND-4).
 
     Joint scoring keeps these fields from round to round:
 
@@ -200,6 +203,7 @@ class CoreState:
     pending: dict[Digest, PendingUpdate] = dataclasses.field(default_factory=dict)
     known: dict[bytes, KnownHeader] = dataclasses.field(default_factory=dict)
     norm_bounds: dict[U64, U64] = dataclasses.field(default_factory=dict)
+    base_models: dict[U64, Digest] = dataclasses.field(default_factory=dict)
     initial_loss: I64 | None = None
     reports: dict[Key, BaseReport] = dataclasses.field(default_factory=dict)
     timeouts: tuple[Key, ...] = ()
@@ -517,6 +521,12 @@ def is_in_window(state: ChainState, base_height: int) -> bool:
     """Return whether the open round may decide updates from this base (ROUND-3, CHAIN-18)."""
     core = state.core
     return base_height >= core.oldest_base and is_base_allowed(state.params.sync, base_height, core.height)
+
+
+def find_oldest_open_base(params: ChainParams, trainers: Iterable[TrainerEntry], height: int) -> int:
+    """Return the lowest base from which one of these trainers may publish after the block ``height`` (ROUND-3)."""
+    used = min((entry.last_used_base for entry in trainers), default=height - 1)
+    return max(get_oldest_base(params.sync, height), used + 1)
 
 
 def is_decided(state: ChainState, update: PendingUpdate) -> bool:

@@ -84,6 +84,7 @@ class StateTree:
             known={},
             invitations={},
             norm_bounds={},
+            base_models={},
             forgets={},
             removed={},
             samples=dict.fromkeys(core.samples, ()),

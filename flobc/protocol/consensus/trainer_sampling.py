@@ -27,9 +27,6 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import SyncParams, get_oldest_base
 
-MAX_SAMPLES = 16
-"""The state has the samples of at most this many bases. Updates from older ones are not decided."""
-
 Samples = dict[int, tuple[bytes, ...]]
 
 
@@ -70,7 +67,7 @@ def draw_next_sample(
     """
     if params.sync.participation_ppm == PPM:
         return {}
-    oldest = max(get_oldest_base(params.sync, base), base - MAX_SAMPLES + 1)
+    oldest = get_oldest_base(params.sync, base)
     kept = {height: sample for height, sample in samples.items() if height >= oldest}
     return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed)}
 

@@ -69,8 +69,6 @@ from flobc.protocol.roles.reading_key_duties import get_reading_duties
 from flobc.protocol.roles.update_queue import UpdateQueue, is_open
 from flobc.protocol.sync_schemes import get_timer_ms, is_base_allowed
 
-MAX_BASES = 8
-"""How many recent models a validator keeps, each with its evaluation. It needs them to score late updates."""
 MAX_PRESENCES = 100
 """This many Presences are published at once. A few pods of trainers then return together, and votes hardly wait."""
 
@@ -242,13 +240,12 @@ def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     relative to this evaluation.
     """
     role.updates.drop_closed(state)
-    oldest = state.height - MAX_BASES
     return replace(
         role,
         bases={
             height: item
             for height, item in role.bases.items()
-            if height > oldest and is_base_allowed(state.params.sync, height, state.height)
+            if is_base_allowed(state.params.sync, height, state.height)
         },
         evidence={key: item for key, item in role.evidence.items() if _is_evidence_due(state, item)},
         presences={key: item for key, item in role.presences.items() if is_current(state, item)},
@@ -268,6 +265,10 @@ def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
             duties += _get_sealing_duties(role, state, state.closed)
     if state.height not in role.bases and takes_part(state, role.key):
         duties.append(EvaluateBase(state.height, state.head.header.model))
+    # A validator that has restarted, or was slower than the others, lacks the evaluations of earlier models.
+    if missing := state.core.base_models.keys() - role.bases.keys() - {state.height}:
+        needed = missing.intersection(header.base_height for header in role.updates.unscored.values())
+        duties += [EvaluateBase(height, state.core.base_models[height]) for height in sorted(needed)]
     return duties
 
 
@@ -295,6 +296,8 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
     recipients: dict[int, tuple[bytes, ...]] = {}
     for update, header in role.updates.unscored.items():
         base = role.bases.get(header.base_height)
+        if base is None and header.base_height < state.height and state.params.scoring.mode != "alone":
+            base = role.bases.get(state.height)  # the check of a payload needs no model
         if base is None or not is_open(state, header):
             continue
         exceeds = exceeds_norm_bound(state, header)

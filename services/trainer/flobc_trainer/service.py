@@ -393,6 +393,7 @@ class TrainerService:
             starting=self.trace_training,
         )
         self._node.on_clipped = lambda count: self._loop.metrics.add("flobc_clipped_values_total", count)
+        self._node.on_abandoned = partial(self._count_late, "abandoned")
         self._node.on_trained = partial(host.trained.append, self)
         self._participation = Participation(
             host.chain.name_node("trainer", self.key, member.index),
@@ -464,6 +465,15 @@ class TrainerService:
                 upload.cancel()
         old = [header for header in self._keep.spool.list_headers() if not self._is_of_use(header)]
         self._keep.spool.drop([compute_update_id(header) for header in old])
+        entry = state.core.trainers.get(self.key)
+        for header in old:
+            # The entry counts the trainer's updates up to the newest one in the log (PRIV-16).
+            if entry is not None and entry.updates < header.updates and entry.last_used_base < header.base_height:
+                self._count_late("too_stale", header.base_height)
+
+    def _count_late(self, reason: str, base_height: int) -> None:
+        self._loop.metrics.add("flobc_updates_late_total", reason=reason)
+        logger.info("an update from base %d is too late for any block (%s)", base_height, reason)
 
     def announce(self, status: Status) -> None:
         """Tell the validators that the trainer leaves or is present. If it leaves, unsent updates stay in the spool."""
