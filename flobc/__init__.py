@@ -13,7 +13,7 @@ from flobc.extras import explaining_missing_extras
 from flobc.version import __version__
 
 if TYPE_CHECKING:
-    from flobc.api import run, simulate, verify
+    from flobc.api import run, verify
     from flobc.chain.verification import VerifyReport
     from flobc.config.directories import get_data_directory
     from flobc.config.run_settings import RunSettings
@@ -69,7 +69,6 @@ if TYPE_CHECKING:
     from flobc.research.experiments.rule_check import RuleCheck, check_rule
     from flobc.research.experiments.runner import run_experiment
     from flobc.research.simulation.run_result import RunResult
-    from flobc.research.simulation.simulate import SimulationResult
 
 __all__ = [
     "Attack",
@@ -101,7 +100,6 @@ __all__ = [
     "RunSettings",
     "Scored",
     "SearchRange",
-    "SimulationResult",
     "Splits",
     "StatefulTask",
     "SuggestingTask",
@@ -135,7 +133,6 @@ __all__ = [
     "run",
     "run_experiment",
     "search_attacks",
-    "simulate",
     "split_three_ways",
     "tokenize",
     "verify",

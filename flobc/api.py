@@ -1,11 +1,10 @@
-"""``run``, ``simulate`` and ``verify``: what the commands of these names do, for Python programs.
+"""``run`` and ``verify``: what the commands of these names do, for Python programs.
 
 The functions print nothing, and change neither the allocator nor the garbage collector of the calling program.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from os import PathLike
@@ -27,8 +26,7 @@ from flobc.model_export.folder import is_model_folder, is_study_folder
 from flobc.preparation.resolve import resolve
 from flobc.research.simulation.run_result import Callback, RunResult
 from flobc.research.simulation.runner import run_chain
-from flobc.research.simulation.scenario_loader import load_simulation, read_simulation
-from flobc.research.simulation.simulate import SimulationResult, run_simulation
+from flobc.research.simulation.scenario_loader import load_simulation
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
@@ -41,6 +39,7 @@ def run(
     settings: RunSettings | None = None,
     *,
     task: Task | str | None = None,
+    scenario: Path | str | Mapping[str, Any] | None = None,
     directory: Path | str | None = None,
     callbacks: Callback | Sequence[Callback] = (),
     observer: Observer | None = None,
@@ -53,6 +52,8 @@ def run(
     Args:
         settings: Parameters as an object. ``task`` and ``parameters`` replace its values.
         task: A name as for ``get_task``, or an object with the members of ``Task``. Default: the preset's task.
+        scenario: A simulated network, speeds, faults and lying validators: a file's path, or a dictionary with the
+            same keys (`flobc docs simulation`). The other arguments replace its values. Such a run cannot be resumed.
         directory: Where the run is stored. A run that is there is resumed with its own settings. Default: only in
             memory.
         callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
@@ -66,7 +67,7 @@ def run(
         The history, the decision on each update, and the trained model.
 
     **Raises** UsageError if a name or value is invalid, would have no effect, or contradicts the run in ``directory``;
-    DataError if data is missing or malformed.
+    DataError if data is missing or malformed; FlobcError if the chain stops before its last round.
 
     Examples:
         >>> from flobc import run
@@ -77,73 +78,27 @@ def run(
         [0.13, 0.08, 0.04]
         >>> result.verify().complete
         True
+        >>> slow = {"speeds": {"training": "2s", "stragglers": [{"trainers": [0, 1], "factor": 20}]}}
+        >>> result = run(task="digits:softmax", scenario=slow, trainers=8, rounds=3, sync="bap", majority_ratio=0.75)
+        >>> [row["accepted"] for row in result.trainers]  # no round waits for the two stragglers
+        [0, 0, 3, 3, 3, 3, 3, 3]
     """
+    _require_type("scenario", scenario, (str, PathLike, Mapping), "a path or a dictionary")
     _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
     _require_type("task", task, (str, Task), _TASK)
     _require_type("observer", observer, Observer, "an Observer")
     if not callable(callbacks) and not (isinstance(callbacks, Sequence) and all(map(callable, callbacks))):
         raise UsageError(f"callbacks must be a function or a list of functions, not {callbacks!r}.")
-    given = {**(settings.given if settings else {}), **read_values(parameters, ("directory", "callbacks"))}
+    given = {**(settings.given if settings else {}), **read_values(parameters, ("scenario", "directory", "callbacks"))}
     if isinstance(task, str):
         given["task"] = task
         task = None
     root = _to_path(directory)
+    simulation = None if scenario is None else load_simulation(scenario, given, task=task)
+    resolved = resolve(given, task, root) if simulation is None else (simulation.settings, simulation.task)
     return run_chain(
-        *resolve(given, task, root), is_named=task is None, directory=root, callbacks=callbacks, observer=observer
+        *resolved, is_named=task is None, simulation=simulation, directory=root, callbacks=callbacks, observer=observer
     )
-
-
-@explaining_missing_extras()
-def simulate(
-    scenario: Path | str | Mapping[str, Any],
-    *,
-    task: Task | str | None = None,
-    seed: int | None = None,
-    rounds: int | None = None,
-    directory: Path | str | None = None,
-    out: Path | str | None = None,
-    workers: int = 0,
-) -> SimulationResult:
-    """Simulate a federation with a network, faults and attackers on a virtual clock, and verify its chain.
-
-    Args:
-        scenario: The path of a scenario file, or a dictionary with the same keys
-            (`flobc docs simulation`). Times and shares have their unit, as in ``"200ms"`` and ``"30%"``.
-        task: A name or an object, as for ``run``. It replaces the task that the scenario names.
-        seed: Replaces the scenario's seed. The same scenario and seed give the same chain.
-        rounds: Replaces the scenario's number of rounds.
-        directory: A new directory for the chain and the results. Default: the chain is only in memory.
-        out: A directory for only the results: results.json, results.csv and trainers.csv.
-        workers: The number of cores to use; 0 means all.
-
-    Returns:
-        A row for each round and each trainer, and the chain's last state.
-
-    **Raises** UsageError if a key or value of the scenario is invalid. The message names it. It raises DataError if the
-    scenario's file or data is missing; FlobcError if the chain stopped before its last round, for example for want of a
-    quorum.
-
-    Examples:
-        >>> from flobc import simulate
-        >>> rules = {"sync": "bap", "majority_ratio": "75%"}
-        >>> speeds = {"training": "2s", "stragglers": [{"share": "25%", "factor": 20}]}
-        >>> result = simulate({"run": {"task": "digits:softmax", "trainers": 8, **rules}, "speeds": speeds}, rounds=3)
-        >>> [row["accepted"] for row in result.history]  # no round waits for the two stragglers
-        [6, 6, 6]
-    """
-    _require_type("task", task, (str, Task), _TASK)
-    given = dict(read_values({"seed": seed, "rounds": rounds, "workers": workers}))
-    workers = given.pop("workers", 0)
-    if isinstance(task, str):
-        given["task"] = task
-        task = None
-    if isinstance(scenario, Mapping):
-        # JSON is YAML, so a dictionary gets the same checks and messages as a file.
-        text = json.dumps(dict(scenario), indent=1, default=spell)
-        simulation = read_simulation("scenario", text, given, task=task)
-    else:
-        simulation = load_simulation(expand_path(str(scenario)), given, task=task)
-    return run_simulation(simulation, task=task, directory=_to_path(directory), out=_to_path(out), workers=workers)
 
 
 @explaining_missing_extras()

@@ -14,11 +14,12 @@ import tempfile
 import time
 from pathlib import Path
 
+from flobc.research.simulation.simulate import run_simulation
+
 from bench.support.virtual_trainers import BATCH_SIZE, EPOCHS, PARTITION, ROUNDS, TASK, TRAINERS
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.research.simulation.scenario_loader import read_simulation
-from flobc.research.simulation.simulate import run_simulation
 
 VALIDATORS = 4
 

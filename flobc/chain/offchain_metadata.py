@@ -14,7 +14,7 @@ from flobc.chain.local_system_directory import NAMES, is_system_directory, load_
 from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis, load_settings
 from flobc.chain.seeded_keys import derive_identity
 from flobc.config.attack_notation import name_attackers
-from flobc.errors import DataError
+from flobc.errors import DataError, UsageError
 from flobc.text.formatting import show_text
 
 _MAX_BYTES = 1 << 24
@@ -35,7 +35,12 @@ def find_annotations(path: Path) -> Annotations:
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
     settings = load_settings(path, load_genesis(path).params)
-    attacks = {f"trainer {index}": name for index, name in name_attackers(settings.attacks, settings.trainers).items()}
+    sites = load_sites(path)
+    try:
+        attackers = name_attackers(settings.attacks, settings.trainers, [site.name for site in sites])
+    except UsageError:  # without the file of the sites, their names say nothing, but the chain can still be shown
+        attackers = {}
+    attacks = {f"trainer {index}": name for index, name in attackers.items()}
     is_system = is_system_directory(path)
     if is_system:
         names = load_names(path / NAMES)
@@ -43,7 +48,6 @@ def find_annotations(path: Path) -> Annotations:
         keys = (derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers))
         names = {key: f"trainer {index}" for index, key in enumerate(keys)}
     by_key = {key: attacks[name] for key, name in names.items() if name in attacks}
-    sites = load_sites(path)
     names |= {site.trainer: site.name for site in sites}
     return Annotations(names, by_key, find_last_height(path), None if is_system else path, sites=sites)
 

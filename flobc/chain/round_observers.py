@@ -23,6 +23,9 @@ class RoundReport:
         rounds: the height at which the run ends.
         seconds: how long the round took in real time.
         duration_ms: how long the round took on the run's virtual clock.
+        virtual_ms: the time on that clock at which the block was certified.
+        awake: the number of trainers that ran then, and did not rest.
+        late: the number of updates that became too late for any block during the round.
     """
 
     block: BlockSummary
@@ -31,6 +34,9 @@ class RoundReport:
     rounds: int
     seconds: float
     duration_ms: int
+    virtual_ms: int = 0
+    awake: int = 0
+    late: int = 0
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,7 +20,14 @@ from flobc.chain.annotations import Annotations
 from flobc.chain.best_model import describe_best
 from flobc.chain.privacy_spent import compute_spending, describe_spending
 from flobc.chain.readers import open_chain
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_room
+from flobc.chain.run_directory import (
+    SCENARIO,
+    is_run_directory,
+    load_genesis,
+    load_height,
+    load_settings,
+    validate_room,
+)
 from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.output import (
@@ -28,6 +35,7 @@ from flobc.cli.output import (
     describe_test,
     print_table,
     replace_infinite,
+    show_share,
     show_steps,
 )
 from flobc.cli.progress import (
@@ -44,7 +52,7 @@ from flobc.config.parameters import Given
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import DataError, MissingExtraError, NotFoundError, UsageError
 from flobc.extras import require_extras
-from flobc.host.process_memory import keep_freed_memory, release_freed_memory
+from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection, release_freed_memory
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Task
 from flobc.preparation.genesis_builder import prepare_chain
@@ -52,9 +60,11 @@ from flobc.preparation.resolve import describe_settings, is_same_run, resolve, r
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.update_protection import get_protection
-from flobc.research.attacks.registry import build_attacks
+from flobc.research.attacks.registry import read_attacks
+from flobc.research.simulation.result_files import list_rounds
 from flobc.research.simulation.run_result import Row, RunResult
-from flobc.research.simulation.runner import run_chain
+from flobc.research.simulation.runner import run_chain, validate_no_run
+from flobc.research.simulation.scenario_loader import SimulationSpec, load_simulation, prepare_simulation
 from flobc.studies.page.results_of_run import measure_run, remove_results
 from flobc.studies.page.results_page import PAGE, summarise_results, write_page
 from flobc.studies.results.measuring import is_cheap_alone
@@ -64,6 +74,9 @@ if TYPE_CHECKING:
     from flobc.explorer.background_process import BackgroundExplorer
 
 _MAX_SITES = 50
+_MAX_ROWS = 20
+"""A scenario prints at most this many rounds and trainers. Its files have all of them."""
+_ROUND_TITLES = ("round", "time", "test accuracy", "accepted", "rejected", "late", "bytes", "staleness", "closed by")
 
 
 @dataclass(frozen=True)
@@ -71,13 +84,14 @@ class RunPlan:
     """The run to start or resume.
 
     ``root``: directory of the run, or None if the directory does not exist yet. ``aside``: whether ``root`` contains
-    another run, which must be renamed first.
+    another run, which must be renamed first. ``simulation``: its scenario, if it has one.
     """
 
     settings: ResolvedSettings
     task: Task
     root: Path | None
     aside: bool = False
+    simulation: SimulationSpec | None = None
 
 
 def execute(
@@ -88,11 +102,19 @@ def execute(
         if pages is not None:
             pages.start(root)
             console.say(f"Open the run in a browser: {pages.address}")
-        progress, shown = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved))
+        what = "a simulation of " if plan.simulation else ""
+        progress, shown = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved, what))
         keep_freed_memory()
         try:
-            with shown:
-                result = run_chain(plan.settings, plan.task, is_named=True, directory=root, observer=progress)
+            with shown, reduced_garbage_collection() if plan.simulation else nullcontext():
+                result = run_chain(
+                    plan.settings,
+                    plan.task,
+                    is_named=True,
+                    simulation=plan.simulation,
+                    directory=root,
+                    observer=progress,
+                )
         except KeyboardInterrupt:
             console.say(describe_stop(plan.settings, root))
             raise
@@ -115,15 +137,18 @@ def execute(
         release_freed_memory()  # a process with torch needs the most memory while it exits
 
 
-def print_settings(given: Given, root: Path | None, console: Console) -> None:
+def print_settings(given: Given, scenario: Path | None, root: Path | None, console: Console) -> None:
     """Print the values with which a run would begin or continue. No code that a directory names is imported."""
-    if root is not None and is_run_directory(root):
+    if scenario is not None:
+        simulation = load_simulation(scenario, given)
+        settings = prepare_simulation(simulation, simulation.task).settings
+    elif root is not None and is_run_directory(root):
         settings = resolve_stored(given, root)
     else:
         settings, task = resolve(given)
-        build_attacks(settings)
+        read_attacks(settings)
         settings = prepare_chain(settings, task).settings  # the codec follows from the model
-    rows = describe_settings(settings)
+    rows = describe_settings(settings, "run" if scenario is None else "simulation")
     console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
 
 
@@ -202,6 +227,7 @@ def print_end(
         "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
         "notices": result.notices,
         "advice": result.advice,
+        "deviations": result.deviations,
         "triggers": result.triggers,
         "directory": str(result.directory),
         **describe_spending(compute_spending(result.state)),
@@ -211,13 +237,37 @@ def print_end(
     if result.best is not None and result.best.height + 1 < result.state.height:
         best = describe_best(result.best, settings.monitor, result.state.height)
         shown = {"best_model": f"{best}; flobc model export --height best writes it", **shown}
+    if result.scenario is not None:
+        summary["virtual_s"] = result.virtual_ms / 1000
+        shown = {"virtual_time": f"{result.virtual_ms / 1000:.1f} s", **shown}
     answer_end(console, settings, result.state, seconds, summary, **shown)
     if not console.json:
         print()
-        print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
+        if result.scenario is not None:
+            print_table(_ROUND_TITLES, map(describe_round, list_rounds(result)[-_MAX_ROWS:]))
+            print()
+        if result.scenario is None or len(trainers) <= _MAX_ROWS:
+            print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
+        else:
+            print(f"trainers.csv in the directory has a row for each of the {len(keys)} trainers.")
         if result.sites:
             print()
             print_sites(result, alone)
+
+
+def describe_round(row: Row) -> tuple[str, ...]:
+    """Return the cells of a row of results.csv, in a table whose columns are ``_ROUND_TITLES``."""
+    return (
+        str(row["height"]),
+        f"{row['virtual_ms'] / 1000:.1f} s",
+        show_share(row["test_accuracy"]),
+        str(row["accepted"]),
+        ", ".join(f"{count} {reason}" for reason, count in row["rejected"].items()) or "-",
+        str(row["late"]),
+        str(row["payload_bytes"]),
+        f"{row['mean_staleness']:.2f}",
+        row["closing"],
+    )
 
 
 def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
@@ -242,8 +292,10 @@ def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) 
     return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"
 
 
-def build_plan(given: Given, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
+def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
     """Return the plan for a new run, or for an existing run that is resumed. **Raises** UsageError, DataError."""
+    if scenario is not None:
+        return plan_scenario(load_simulation(scenario, given), root, anew=anew)
     if root is None:
         settings, task = resolve(given)
         return RunPlan(settings, task, None if anew else find_unfinished(settings, task, console))
@@ -256,6 +308,18 @@ def build_plan(given: Given, root: Path | None, *, anew: bool, console: Console)
     elif not anew:
         check_resumable(root, settings, console)
     return RunPlan(settings, task, root, aside=exists and anew)
+
+
+def plan_scenario(simulation: SimulationSpec, root: Path | None, *, anew: bool) -> RunPlan:
+    """Return the plan for a scenario, which is always a new run. **Raises** UsageError, DataError."""
+    aside = anew and root is not None and is_run_directory(root)
+    if root is not None:
+        check_run_directory(root)
+        validate_unused(root)
+        if not aside:
+            validate_no_run(root)
+            validate_room(root)
+    return RunPlan(simulation.settings, simulation.task, root, aside, simulation)
 
 
 def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
@@ -275,7 +339,7 @@ def check_resumable(root: Path, settings: ResolvedSettings, console: Console) ->
 def find_unfinished(fresh: ResolvedSettings, task: Task, console: Console) -> Path | None:
     """Return the newest run in the default directory, if it is unfinished and has the settings ``fresh``."""
     runs = list_runs(fresh.task)
-    if not runs:
+    if not runs or (runs[-1][1] / SCENARIO).exists():
         return None
     root = runs[-1][1]
     if not is_run_directory(root) or find_holder(root) is not None or load_height(root) >= fresh.rounds:
@@ -325,7 +389,13 @@ def describe_stop(settings: ResolvedSettings, root: Path) -> str:
     """Return a message that says where a run stopped and how to resume it."""
     if not is_run_directory(root):
         return "Stopped before the run began; no files are kept."
-    return f"Stopped at height {load_height(root)} of {settings.rounds}; continue with: flobc run --dir {root}"
+    stopped = f"Stopped at height {load_height(root)} of {settings.rounds}"
+    if (root / SCENARIO).exists():
+        return (
+            f"{stopped}. The results so far are in {root}. A scenario cannot be resumed: repeat the command with --new "
+            "to start again."
+        )
+    return f"{stopped}; continue with: flobc run --dir {root}"
 
 
 def check_chain(root: Path, console: Console) -> None:

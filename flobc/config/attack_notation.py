@@ -1,60 +1,90 @@
-"""Which nodes attack: the notation ``NAME:key=value@SHARE``, as far as it needs no code of an attack."""
+"""Which nodes attack: ``NAME:key=value@SHARE`` or ``@[NODE,NODE]``, as far as it needs no code of an attack."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import split_arguments
+from flobc.text.did_you_mean import suggest
 
 A = TypeVar("A")
 
 
 @dataclass(frozen=True)
 class AttackSpec(Generic[A]):
-    """An attack, and the fraction of nodes that use it."""
+    """An attack, and the nodes that use it: those with these ``names``, or else a ``fraction`` of all."""
 
     attack: A
     fraction: float = 1.0
+    names: tuple[str, ...] = ()
 
     def count_attackers(self, nodes: int) -> int:
         """Return how many of ``nodes`` attack: the fraction rounded to a whole number, at least 1."""
-        return min(nodes, max(1, round(self.fraction * nodes)))
+        return len(self.names) or min(nodes, max(1, round(self.fraction * nodes)))
 
 
 def split_share(text: str) -> AttackSpec[str]:
-    """Return the text before ``@``, and the fraction after it: 0.2 or 20%, by default 1. **Raises** UsageError."""
+    """Return the text before ``@``, and the nodes after it: 0.2, 20% or [0,3], else all. **Raises** UsageError."""
     body, at, share = text.partition("@")
+    if share.startswith("[") and share.endswith("]"):
+        return AttackSpec(body, names=tuple(name.strip() for name in share[1:-1].split(",")))
     try:
         fraction = float(share.removesuffix("%")) / (100 if share.endswith("%") else 1) if at else 1.0
     except ValueError:
         fraction = math.nan
     if not 0.0 < fraction <= 1.0:
-        raise UsageError(f"The fraction of {text!r} must be above 0 and at most 1, not {share!r}.")
+        raise UsageError(
+            f"The fraction of {text!r} must be above 0 and at most 1, not {share!r}; to name nodes, write "
+            "@[0,3] or @[north]."
+        )
     return AttackSpec(body, fraction)
 
 
-def choose_attackers(specs: Iterable[AttackSpec[A]], nodes: int, role: str) -> dict[int, A]:
-    """Return a dict from each attacking node's number to its attack. The nodes with the highest numbers attack.
+def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
+    """Return the number of the node with this site's name or number. ``sites`` has the nodes' sites in their order.
 
-    **Raises** UsageError if there are more attackers than nodes.
+    If sites have numbers as their names, a number always means a site. **Raises** UsageError.
     """
+    if name and name in sites:
+        return sites.index(name)
+    takes_numbers = not any(site.isdecimal() for site in sites)
+    if takes_numbers and name.isdecimal() and int(name) < nodes:
+        return int(name)
+    choices = [f"a number from 0 to {nodes - 1}"] if takes_numbers else []
+    if any(sites):
+        choices.append(f"a site's name, such as {next(filter(None, sites))!r}")
+    raise UsageError(f"There is no {role} {name!r}{suggest(name, sites)} Give {' or '.join(choices)}.")
+
+
+def choose_attackers(specs: Iterable[AttackSpec[A]], nodes: int, role: str, sites: Sequence[str] = ()) -> dict[int, A]:
+    """Return each attacking node's attack by its number. A fraction takes the highest numbers that no attack names.
+
+    **Raises** UsageError if there are more attackers than nodes, or a name is unknown or repeated.
+    """
+    ordered = sorted(specs, key=lambda spec: not spec.names)
+    validate_counts(ordered, nodes, role)
     attacks: dict[int, A] = {}
-    for spec in specs:
-        free = nodes - len(attacks)
-        count = spec.count_attackers(nodes)
-        if count > free:
-            raise UsageError(
-                f"The run has only {nodes} {role}s, but the attacks need more; lower the fractions after '@'."
-            )
-        attacks |= dict.fromkeys(range(free - count, free), spec.attack)
+    for spec in ordered:
+        free = [index for index in range(nodes) if index not in attacks]
+        named = [find_node(name, nodes, role, sites) for name in spec.names]
+        for index in named or free[-spec.count_attackers(nodes) :]:
+            if index in attacks:
+                raise UsageError(f"The attacks name {role} {index} twice, but it can make only one; name it once.")
+            attacks[index] = spec.attack
     return attacks
 
 
-def name_attackers(texts: Iterable[str], trainers: int) -> dict[int, str]:
+def validate_counts(specs: Iterable[AttackSpec[A]], nodes: int, role: str) -> None:
+    """Check that there are enough nodes for the attacks. This needs no data. **Raises** UsageError."""
+    if sum(spec.count_attackers(nodes) for spec in specs) > nodes:
+        raise UsageError(f"The run has only {nodes} {role}s, but the attacks need more; lower the fractions after '@'.")
+
+
+def name_attackers(texts: Iterable[str], trainers: int, sites: Sequence[str] = ()) -> dict[int, str]:
     """Return the name of each attacking trainer's attack, by the trainer's number. **Raises** UsageError."""
-    chosen = choose_attackers(map(split_share, texts), trainers, "trainer")
+    chosen = choose_attackers(map(split_share, texts), trainers, "trainer", sites)
     return {index: split_arguments(text)[0] for index, text in chosen.items()}

@@ -148,7 +148,8 @@ class ResolvedSettings:
     attacks: tuple[str, ...] = _set(
         "attacks",
         (),
-        "attack by a share of the trainers, NAME:key=value@SHARE, such as gaussian:std=0.05@0.3; repeatable",
+        "attack by a share of the trainers, NAME:key=value@SHARE, such as gaussian:std=0.05@0.3, or by those with "
+        "these numbers or sites, such as sign_flip@[0,3] or label_flip@[north]; repeatable",
         text("an attack such as sign_flip@0.3", metavar="SPEC"),
         name="attack",
     )
@@ -157,7 +158,7 @@ class ResolvedSettings:
         "virtual",
         "virtual: simulated time, reproducible; wall: real time and real deadlines",
         choices=get_args(Clock),
-        refused={"system": "services use real time"},
+        refused={"system": "services use real time", "simulation": "a scenario runs on the virtual clock"},
     )
     device: str = _set(
         _MACHINE, "cpu", "device that torch uses", value_types.device(), node=True, refused={"system": _OWN}

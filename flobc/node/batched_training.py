@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.task import TrainSettings, Vector
@@ -23,15 +23,8 @@ AddTraining = Callable[[Training, Finish[Any], Callable[[Any], None]], None]
 """Function that adds a training to a batch with trainings of other trainers; see ``BatchedTraining.add``."""
 
 
-class TrainingEngine(Protocol):
-    """Computes trainings. A ``LearningEngine`` is one."""
-
-    def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
-        """Return the same as ``LearningEngine.train_updates``."""
-
-
 def train_jointly(
-    engine: TrainingEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]
+    engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]
 ) -> list[R | None]:
     """Run several trainings and return the result of each ``finish``.
 

@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from flobc.research.simulation.simulate import run_simulation
 
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.research.simulation.scenario_loader import read_simulation
-from flobc.research.simulation.simulate import run_simulation
 
 FOLDER = Path(__file__).parent
 TASK = "synthetic:examples=600,features=2,classes=3"

@@ -13,17 +13,17 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+import flobc.research.simulation.simulate as simulation
 import numpy as np
 import pytest
+from flobc.research.simulation.simulate import run_simulation
 
-import flobc.research.simulation.simulate as simulation
 from flobc import run
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task_api.task import DataSource, Examples
 from flobc.learning.tasks import get_task
 from flobc.node.validator_jobs import LocalScorer
 from flobc.research.simulation.scenario_loader import read_simulation
-from flobc.research.simulation.simulate import run_simulation
 from flobc.research.simulation.task_workers import TaskInProcesses
 from tests.support.settings import make_settings, run_exactly
 from tests.support.waiting import wait_until

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from flobc.research.simulation.simulate import SimulationResult, run_simulation
+
 from examples.numpy_task import task as numpy_task
 from flobc.learning.task_api.task import Task
 from flobc.research.simulation.scenario_loader import read_simulation
-from flobc.research.simulation.simulate import SimulationResult, run_simulation
 
 TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: false}\n"
 

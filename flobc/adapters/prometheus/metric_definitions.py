@@ -86,9 +86,12 @@ CHAIN = (
         "Staleness of decided updates: how many blocks their base was behind the newest block.",
         buckets=_STALENESS,
     ),
-    Metric("flobc_updates_late_total",
-"Updates that no block decides. A trainer counts those that it abandoned, or that were too_stale f"
-"or the log; nodes that read the log count those that lacked_votes.", ("reason",)),
+    Metric(
+        "flobc_updates_late_total",
+        "Updates that no block decides. A trainer counts those that it abandoned, or that were too_stale f"
+        "or the log; nodes that read the log count those that lacked_votes.",
+        ("reason",),
+    ),
     Metric("flobc_updates_pending", "Updates in the log that were still undecided after the newest block."),
     Metric("flobc_trainers", "Admitted trainers, and the active ones for which rounds wait.", ("standing",)),
     Metric(

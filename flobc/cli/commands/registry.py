@@ -16,7 +16,6 @@ SECTIONS = {
     "Train in one process": (
         LazyCommand("init", "flobc.cli.commands.init:init", "Write a small project with a task to edit, or an example"),
         LazyCommand("run", "flobc.cli.commands.run:run", "Train a model with trainers and validators"),
-        LazyCommand("simulate", "flobc.cli.commands.simulate:simulate", "Simulate a network, faults and attackers"),
         LazyCommand(
             "experiment", "flobc.cli.commands.experiment:experiment", "Compare many simulations, and write a report"
         ),

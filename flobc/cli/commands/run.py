@@ -19,7 +19,7 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import DEFAULT_PORT, DIR, PORT
 from flobc.config.parameters import Given
-from flobc.config.value_types import text
+from flobc.config.value_types import path, text
 
 COMMON_OPTIONS = (
     "--task",
@@ -53,6 +53,12 @@ _SITES = "results"
 @parameter_options(RUN_PARAMETERS)
 @own_data_options
 @option(
+    "--scenario",
+    path("FILE"),
+    "simulate a network, stragglers, faults and lying validators (`flobc docs simulation`)",
+    section="attacks",
+)
+@option(
     "--dir",
     DIR,
     "directory of a new run, or of a run to resume (default: ~/.local/share/flobc/runs/TASK-N)",
@@ -68,6 +74,7 @@ def run(
     what: str | None,
     given: Given,
     own: OwnData,
+    scenario: Path | None,
     directory: Path | None,
     new: bool,
     show_settings: bool,
@@ -78,15 +85,15 @@ def run(
 ) -> None:
     """Train a model with trainers and validators in this process, and verify its chain.
 
-    TASK is the same as --task TASK, and DATA the same as --data DATA.
+    TASK is the same as --task TASK, and DATA the same as --data DATA. Options replace the values of a --scenario.
     """
     from flobc.cli import run_execution  # noqa: PLC0415 - loads the whole library, which --help does not need
 
     started_s = time.monotonic()
     given = add_own_data(given, own, what, as_study=True)
     if show_settings:
-        run_execution.print_settings(given, None if new else directory, console)
+        run_execution.print_settings(given, scenario, None if new else directory, console)
         return
-    plan = run_execution.build_plan(given, directory, anew=new, console=console)
+    plan = run_execution.build_plan(given, scenario, directory, anew=new, console=console)
     with run_execution.open_run_pages(web, web_port, console) as pages:
         run_execution.execute(plan, pages, compare_alone, started_s, console)

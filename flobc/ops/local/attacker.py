@@ -5,6 +5,7 @@ The service itself contains no attack. This program reads its attacks from the s
 
 from __future__ import annotations
 
+from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.preparation.data_shards import build_shards
@@ -20,7 +21,7 @@ def run_attacker(settings: TrainerSettings, loop: EventLoop) -> None:
     """Run the trainers of one process, of which some or all attack."""
     root = settings.genesis.parent
     system = load_settings(root, load_genesis(root).params)
-    attacks = build_attacks(system)
+    attacks = build_attacks(system, [site.name for site in load_sites(root)])
 
     def wrap(member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
         if member.index not in attacks:

@@ -17,12 +17,10 @@ transition returns a new state, and a rejected record leaves the old one as it w
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from flobc.protocol.sync_schemes import get_oldest_base
 import dataclasses
 import functools
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError, VerificationError
@@ -61,7 +59,7 @@ from flobc.protocol.messages import (
     UpdateHeader,
 )
 from flobc.protocol.params import ChainParams
-from flobc.protocol.sync_schemes import RoundView, decide, get_scheme, is_base_allowed
+from flobc.protocol.sync_schemes import RoundView, decide, get_oldest_base, get_scheme, is_base_allowed
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis
 from flobc.protocol.update_protection import MASKED, get_protection

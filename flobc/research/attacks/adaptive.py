@@ -176,15 +176,15 @@ class Adaptive(OmniscientAttack):
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return the forged update, or ``delta`` in a round in which this attacker is honest."""
-        rank = index % known.attackers  # attackers have consecutive numbers
+        rank = known.accomplices.index(index)
         if not self._is_hostile(known, rank):
             return delta
         plan: _Plan = known.once(repr(self), lambda: self._plan(known))
         trained = known.layout.trained
         forged = self.cover * (delta[:trained] if self.own else plan.mean) + plan.harm
         forged += self.hide * max(0.0, plan.usual_score - float(forged @ plan.reference)) * plan.reference
-        if known.attackers > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
-            forged += math.cos(2 * math.pi * (rank + known.round) / known.attackers) * plan.cancelling
+        if len(known.accomplices) > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
+            forged += math.cos(2 * math.pi * (rank + known.round) / len(known.accomplices)) * plan.cancelling
         return np.concatenate([disguise(forged, rng), delta[trained:]])
 
     def _is_hostile(self, known: AttackerKnowledge, rank: int) -> bool:

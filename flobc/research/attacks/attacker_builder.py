@@ -31,7 +31,8 @@ from flobc.research.attacks.poisoning import (
     with_claim,
 )
 
-Know = Callable[[Train], AttackerKnowledge]
+Know = Callable[[Train], AttackerKnowledge | None]
+"""Returns what an attacker knows, or None if no round can use its update any more."""
 _MAX_CLAIM = 2**64 - 1
 """The largest number of examples that a header can hold."""
 _GARBAGE = 100
@@ -85,7 +86,8 @@ class _AttackingMaker(UpdateMaker):
         with _naming(attack):
             if isinstance(attack, OmniscientAttack):
                 assert self.know is not None
-                changed = attack.forge(delta, self.know(duty), rng, self.index)
+                known = self.know(duty)
+                changed = delta if known is None else attack.forge(delta, known, rng, self.index)
             else:
                 changed = attack.poison_update(delta, rng, self.index)
             if np.shape(changed) != delta.shape:

@@ -7,12 +7,11 @@ dataclass and enter it in ``VALIDATOR_ATTACKS``. The fields of the dataclass are
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from flobc.config.attack_notation import AttackSpec, choose_attackers
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.node.chain_followers import Appender
 from flobc.node.seeds import derive_bits
@@ -343,7 +342,7 @@ VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {
 
 
 def choose_accomplices(
-    attacks: Iterable[AttackSpec[ValidatorAttack]],
+    chosen: Mapping[int, ValidatorAttack],
     settings: ResolvedSettings,
     prepared: PreparedChain,
     trainers: Collection[int],
@@ -354,7 +353,6 @@ def choose_accomplices(
 
     ``trainers`` are the numbers of the attacking trainers.
     """
-    chosen = choose_attackers(attacks, settings.validators, "validator")
     friends = frozenset(prepared.trainers[index].public_key for index in trainers)
     fellows = frozenset(prepared.validators[index].public_key for index in chosen)
     step = max(1, settings.params.scoring.score_step)

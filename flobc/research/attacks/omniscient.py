@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from statistics import NormalDist
 from typing import ClassVar
@@ -15,16 +14,17 @@ from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
 _CERTAIN = 0.999
 """Probabilities are limited to this value, because the normal quantile of 1 is infinite."""
-_GAMMA = 10.0
-_GAMMA_ERROR = 1e-5
+_DISGUISE = 1e-6
+_DISGUISE_SHARE = 1e-4
+"""The noise that makes updates differ has the smaller of these deviations: absolute, and relative to the update."""
 
 
 @dataclass(frozen=True)
 class LittleIsEnough(OmniscientAttack):
     """Moves every coordinate by ``z`` standard deviations of the honest updates: mu - z * sigma.
 
-    If ``z`` is 0, the attack uses the largest z with which a defence cannot recognise the forged update. With n
-    trainers and m attackers, this z is the normal quantile of (n - m - s) / (n - m) with s = floor(n / 2 + 1) - m.
+    If ``z`` is 0, the attack uses the largest z with which a defence cannot recognise the forged update. If m of the round's
+    n trainers attack, this z is the normal quantile of (n - m - s) / (n - m) with s = floor(n / 2 + 1) - m.
     **Source**: Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156), algorithm 3.
     """
 
@@ -77,11 +77,11 @@ class MinMax(OmniscientAttack):
         limit = float((lengths[:, None] + lengths[None, :] - 2 * products).max())
         along = offsets @ deviation.astype(np.float64)
         width = float(deviation.astype(np.float64) @ deviation)
-
-        def is_hidden(gamma: float) -> bool:
-            return bool((lengths + 2 * gamma * along + gamma * gamma * width).max() <= limit)
-
-        return disguise(mean - np.float32(_find_largest(is_hidden)) * deviation, rng)
+        if not width:
+            return disguise(mean, rng)
+        # The squared distance to an honest update is a parabola in gamma, so the paper's search has a closed form.
+        gamma = ((np.sqrt(along**2 + width * np.maximum(limit - lengths, 0)) - along) / width).min()
+        return disguise(mean - np.float32(gamma) * deviation, rng)
 
 
 @dataclass(frozen=True)
@@ -107,30 +107,16 @@ class FreeRider(OmniscientAttack):
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return the last step + N(0, std^2)."""
-        return disguise(known.last_step, rng, self.std)
+        return add_noise(known.last_step, self.std, rng)
 
 
-def disguise(update: Vector, rng: np.random.Generator, std: float = 1e-6) -> Vector:
+def disguise(update: Vector, rng: np.random.Generator) -> Vector:
     """Add a little noise to an update, because the chain accepts only one of several identical updates."""
-    return add_noise(update, std, rng)
+    relative = _DISGUISE_SHARE * float(np.abs(update).mean(dtype=np.float64))
+    return add_noise(update, relative if 0 < relative < _DISGUISE else _DISGUISE, rng)
 
 
 def _describe(known: AttackerKnowledge) -> tuple[Vector, Vector]:
     """Return mean and standard deviation of each coordinate over the honest updates."""
     updates = np.stack(known.honest)
     return updates.mean(axis=0, dtype=np.float32), updates.std(axis=0, dtype=np.float32)
-
-
-def _find_largest(is_hidden: Callable[[float], bool]) -> float:
-    """Return the largest gamma for which ``is_hidden`` is true, found by the paper's halving search."""
-    gamma = _GAMMA
-    step = _GAMMA
-    largest = 0.0
-    while abs(largest - gamma) > _GAMMA_ERROR and step > _GAMMA_ERROR:
-        step /= 2
-        if is_hidden(gamma):
-            largest = gamma
-            gamma += step
-        else:
-            gamma -= step
-    return largest

@@ -74,16 +74,18 @@ class AttackerKnowledge:
     """The data that an attacker with full knowledge uses to forge an update.
 
     Attributes:
-        honest: Updates of honest trainers that started from the same model, (D,) each. There is at least one.
-        attackers: The number of attacking trainers.
+        honest: The newest update of each honest trainer in the round, as validators decode it, (D,) each. If the round
+            has none, these are the attackers' own true updates.
+        attackers: The number of attacking trainers in the round.
+        accomplices: The numbers of the trainers that make this attack now, in ascending order, including this one.
         last_step: How the last block changed the model, (D,); zeros before the first block.
-        base: The model from which the updates start, (D,).
+        base: The model from which the attacker's update starts, (D,).
         first: The chain's first model, (D,).
         round: The number of the round that trains from ``base``, from 1.
         rounds: The number of rounds of the run.
         layout: Coordinates below ``layout.trained`` are trained parameters. Running means follow up to
             ``layout.signed``, and then running variances.
-        examples: The true examples of the attackers together.
+        examples: The true examples of the attackers together; the first one's if the task divides its data itself.
         settings: How honest trainers train in this round.
         train: ``train(start, examples, settings)`` returns by how much a training changes the model ``start``, (D,).
         once: ``once(name, compute)`` returns ``compute()``. Attackers that give the same name in a round share one
@@ -92,6 +94,7 @@ class AttackerKnowledge:
 
     honest: Sequence[Vector]
     attackers: int
+    accomplices: Sequence[int]
     last_step: Vector
     base: Vector
     first: Vector
@@ -105,7 +108,10 @@ class AttackerKnowledge:
 
 
 class OmniscientAttack(Attack):
-    """An attack that uses other trainers' updates. This is only possible in a simulation."""
+    """An attack that uses other trainers' updates. This is only possible if all trainers run in one process.
+
+    After its own training, the attacker waits until the round lacks only the attackers, or its deadline is near.
+    """
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return the update to publish instead of the honest ``delta``."""

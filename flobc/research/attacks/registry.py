@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import TypeVar
 
-from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share
+from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share, validate_counts
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import (
@@ -78,7 +78,7 @@ def parse_attack(text: str) -> AttackSpec[Attack]:
     claim = read_arguments(",".join(claims), lambda claim=1.0: claim, f"attack {name}", minimum=0)["claim"]
     others = ",".join(part for part in parts if part not in claims)
     attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
-    return AttackSpec(with_claim(attack, claim), spec.fraction)
+    return AttackSpec(with_claim(attack, claim), spec.fraction, spec.names)
 
 
 def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
@@ -86,9 +86,16 @@ def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
     return parse_spec(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
 
 
-def build_attacks(settings: ResolvedSettings) -> dict[int, Attack]:
-    """Return the attack of each attacking trainer. **Raises** UsageError."""
-    return choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
+def read_attacks(settings: ResolvedSettings) -> list[AttackSpec[Attack]]:
+    """Return the trainers' attacks, checked as far as possible without the data. **Raises** UsageError."""
+    specs = [parse_attack(text) for text in settings.attacks]
+    validate_counts(specs, settings.trainers, "trainer")
+    return specs
+
+
+def build_attacks(settings: ResolvedSettings, sites: Sequence[str] = ()) -> dict[int, Attack]:
+    """Return the attack of each attacking trainer. ``sites`` has the trainers' sites. **Raises** UsageError."""
+    return choose_attackers(read_attacks(settings), settings.trainers, "trainer", sites)
 
 
 def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> AttackSpec[A]:
@@ -99,7 +106,9 @@ def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: s
     spec = split_share(text)
     name, kind, options = find_attack(spec.attack, shipped, base, what)
     minimum = 0 if name in shipped else -math.inf  # all options of shipped attacks are sizes
-    return AttackSpec(kind(**read_arguments(options, kind, f"{what} {name}", minimum=minimum)), spec.fraction)
+    return AttackSpec(
+        kind(**read_arguments(options, kind, f"{what} {name}", minimum=minimum)), spec.fraction, spec.names
+    )
 
 
 def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:

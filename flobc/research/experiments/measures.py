@@ -15,11 +15,9 @@ from typing import Any
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.annotations import SiteNodes
-from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
-from flobc.chain.verification import verify_chain
-from flobc.errors import FlobcError, UsageError
+from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.data.site_results import train_alone
 from flobc.learning.task_api.task import Examples, Task, Vector, concatenate
@@ -33,14 +31,12 @@ from flobc.protocol.quorum import get_quorum
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.report.traffic import compute_traffic
 from flobc.research.attacks.poisoning import Backdoor
-from flobc.research.attacks.registry import build_attacks
+from flobc.research.attacks.registry import build_attacks, read_attacks
 from flobc.research.experiments.privacy_attacks.evaluation import attack_chain
-from flobc.research.simulation.engine import EngineDeps
-from flobc.research.simulation.faulty_engine import FaultyEngine
-from flobc.research.simulation.result_tables import Results
-from flobc.research.simulation.runner import open_stores
-from flobc.research.simulation.scenario_loader import SimulationSpec, read_simulation
-from flobc.research.simulation.simulate import build_results, prepare_chain
+from flobc.research.simulation.result_files import list_rounds
+from flobc.research.simulation.run_result import RunResult
+from flobc.research.simulation.runner import run_trial
+from flobc.research.simulation.scenario_loader import SimulationSpec, prepare_simulation, read_simulation
 from flobc.version import __version__
 
 Record = dict[str, Any]
@@ -246,16 +242,14 @@ MEASURES: dict[str, Measure] = {
 }
 
 
-MAX_NAMED = 100
-"""With more trainers than this, a record has no rows about single trainers."""
 MAX_FOLLOWED = 20
 """With more trainers than this, a record does not list each trainer's trust by round."""
 _DIGITS = 6
 _ROUND_NAMES = (
     *("height", "virtual_ms", "closing", "test_accuracy", "test_loss", "metric", "loss", "accepted", "rejected"),
-    *("unused", "payload_bytes", "log_bytes", "mean_staleness", "max_staleness", "awake"),
+    *("unused", "payload_bytes", "log_bytes", "mean_staleness", "max_staleness", "awake", "late"),
 )
-_TRAINER_NAMES = ("examples", "training_ms", "trust_share", "mean_weight", "accepted", "rejected", "attack")
+_TRAINER_NAMES = ("examples", "training_ms", "trust_share", "mean_weight", "accepted", "rejected", "late", "attack")
 
 
 class TrustRecorder(Observer):
@@ -289,7 +283,7 @@ def measure(text: str, centralised: str | None, leakage: str | None, data_direct
         return measure_simulation(simulation, task)
     with TemporaryDirectory(prefix="flobc-trial-") as folder:
         record = measure_simulation(simulation, task, Path(folder))
-        parties = prepare_chain(simulation, task), build_shards(simulation.settings, task)
+        parties = prepare_simulation(simulation, task), build_shards(simulation.settings, task)
         return record | {"leakage": attack_chain(Path(folder), *parties, simulation.settings.seed, leakage)}
 
 
@@ -298,38 +292,27 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 
     The chain is kept in ``directory``, or else in memory.
     """
-    prepared = prepare_chain(simulation, task)
-    shards = build_shards(simulation.settings, task)
     recorder = TrustRecorder()
-    with open_stores(directory, simulation.settings, prepared, simulation.text) as stores:
-        simulated = FaultyEngine(simulation, EngineDeps(prepared, shards, stores, recorder, workers=1))
-        stopped = ""
-        try:
-            simulated.run(simulation.settings.rounds)
-        except FlobcError as error:
-            if type(error) is not FlobcError:
-                raise
-            stopped = str(error)
-        finally:
-            simulated.close()
-        verify_chain(StoresReader(prepared.genesis, stores), full=False)
-        results = build_results(simulation, simulated, shards)
-        is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
-        vector = stores.models.get(simulated.state.head.header.model)
-        attackers = {prepared.trainers[index].public_key for index in simulated.attacks}
-        traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
-        return {
-            **_describe(results, recorder),
-            "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
-            "bits_per_parameter": traffic.bits_per_parameter,
-            "status": ("time over" if is_over else "stopped") if stopped else "finished",
-            "reason": stopped,
-            "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),
-            "worst_site": None if vector is None else find_worst_site(simulation, shards.measure_sites(task, vector)),
-            "forks": count_forks(stores),
-            "evidence": len(simulated.state.core.convicted),
-            **measure_notices(simulated.state, stores, list_sites(prepared, shards), task, attackers),
-        }
+    result, stopped = run_trial(simulation, task, directory=directory, observer=recorder)
+    result.verify(full=False)
+    prepared = result.prepared
+    is_over = result.virtual_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
+    vector = result.stores.models.get(result.state.head.header.model)
+    attackers = {prepared.trainers[index].public_key for index in result.attacks}
+    traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
+    accuracies = None if vector is None else result.shards.measure_sites(task, vector)
+    return {
+        **_describe(result, recorder),
+        "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
+        "bits_per_parameter": traffic.bits_per_parameter,
+        "status": ("time over" if is_over else "stopped") if stopped else "finished",
+        "reason": stopped,
+        "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, result.test_set),
+        "worst_site": find_worst_site(simulation, result.site_nodes, accuracies),
+        "forks": count_forks(result.stores),
+        "evidence": len(result.state.core.convicted),
+        **measure_notices(result.state, result.stores, result.site_nodes, task, attackers),
+    }
 
 
 def measure_notices(
@@ -352,16 +335,17 @@ def measure_notices(
     }
 
 
-def _describe(results: Results, recorder: TrustRecorder) -> Record:
-    rounds = [item.to_row() for item in results.rounds]
-    trainers = [item.to_row() for item in results.trainers] if len(results.trainers) <= MAX_NAMED else []
-    followed = len(results.trainers) <= MAX_FOLLOWED
+def _describe(result: RunResult, recorder: TrustRecorder) -> Record:
+    rounds = list_rounds(result)
+    trainers = result.trainers
+    followed = len(trainers) <= MAX_FOLLOWED
     return {
         "version": __version__,
-        "head": results.head,
-        "height": results.height,
-        "virtual_ms": results.virtual_ms,
-        "network_bytes": results.network_bytes,
+        "head": result.state.head_digest.hex(),
+        "height": result.state.height,
+        "virtual_ms": result.virtual_ms,
+        "network_bytes": result.network_bytes,
+        "deviations": result.deviations,
         "rounds": {name: [_get_value(row, name) for row in rounds] for name in _ROUND_NAMES},
         "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
         "trust": [shares for _, shares in sorted(recorder.shares.items())] if followed else [],
@@ -373,9 +357,11 @@ def _get_value(row: dict[str, Any], name: str) -> Any:
     return round(value, _DIGITS) if isinstance(value, float) else value
 
 
-def find_worst_site(simulation: SimulationSpec, accuracies: list[float] | None) -> float | None:
+def find_worst_site(
+    simulation: SimulationSpec, site_nodes: Sequence[SiteNodes], accuracies: list[float] | None
+) -> float | None:
     """Return the lowest accuracy of ``Shards.measure_sites`` among the honest trainers, or None if there is none."""
-    attackers = build_attacks(simulation.settings)
+    attackers = build_attacks(simulation.settings, [site.name for site in site_nodes])
     sites = enumerate(accuracies or ())
     honest = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
     return round(min(honest), _DIGITS) if honest else None
@@ -386,7 +372,8 @@ def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, tes
 
     Without a backdoor, return None.
     """
-    attack = next((item for item in build_attacks(simulation.settings).values() if isinstance(item, Backdoor)), None)
+    attacks = (spec.attack for spec in read_attacks(simulation.settings))
+    attack = next((item for item in attacks if isinstance(item, Backdoor)), None)
     if attack is None:
         return None
     return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
@@ -413,7 +400,7 @@ def count_forks(stores: Stores) -> int:
 def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record:
     """Train one model on all shards together, and test it. ``kind`` is a point's ``centralised``."""
     settings = simulation.settings
-    prepared = prepare_chain(simulation, task)
+    prepared = prepare_simulation(simulation, task)
     shards = build_shards(settings, task)
     alike = settings.partition == "shared"
     examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
@@ -437,7 +424,9 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
             vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
             tests.append(task.evaluate(vector, shards.test))
     columns = {"test_accuracy": [test.accuracy for test in tests], "test_loss": [test.loss for test in tests]}
-    return _describe_without_chain(simulation, columns, shards.measure_sites(task, vector))
+    return _describe_without_chain(
+        simulation, list_sites(prepared, shards), columns, shards.measure_sites(task, vector)
+    )
 
 
 def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
@@ -449,7 +438,7 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
     settings = simulation.settings
     if settings.validator_partition != BY_SITE:
         raise UsageError(f"A site alone needs its own validation data; set data.validator_partition to {BY_SITE}.")
-    prepared = prepare_chain(simulation, task)
+    prepared = prepare_simulation(simulation, task)
     shards = build_shards(settings, task)
     rounds = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
     accuracies = []
@@ -463,11 +452,14 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
         accuracies.append(everywhere[site])
     sizes = {site: len(shards.trainers[site]) for site, accuracy in enumerate(accuracies) if not math.isnan(accuracy)}
     mean = statistics.fmean([accuracies[site] for site in sizes], list(sizes.values())) if sizes else math.nan
-    return _describe_without_chain(simulation, {"test_accuracy": [mean]}, accuracies)
+    return _describe_without_chain(simulation, list_sites(prepared, shards), {"test_accuracy": [mean]}, accuracies)
 
 
 def _describe_without_chain(
-    simulation: SimulationSpec, columns: dict[str, list[float]], sites: list[float] | None
+    simulation: SimulationSpec,
+    site_nodes: Sequence[SiteNodes],
+    columns: dict[str, list[float]],
+    sites: list[float] | None,
 ) -> Record:
     """Return the record of a training whose last rounds have the test results in ``columns``."""
     last = simulation.settings.rounds
@@ -486,5 +478,5 @@ def _describe_without_chain(
         },
         "trainers": {name: [] for name in _TRAINER_NAMES},
         "trust": [],
-        "worst_site": find_worst_site(simulation, sites),
+        "worst_site": find_worst_site(simulation, site_nodes, sites),
     }

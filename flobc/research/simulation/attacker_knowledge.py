@@ -1,154 +1,234 @@
-"""Compute what attackers with full knowledge know, especially the honest trainers' updates."""
+"""Show omniscient attackers the updates that honest trainers really publish (ADR 90).
+
+**Theory of operation.** An attacker trains like any trainer, and then waits. The adversary watches the updates that
+reach the validators. As soon as the round would close with these and the waiting attackers, or its deadline is near,
+the attackers forge their updates from the honest ones. Their upload counts from the end of their training. So waiting
+costs them no place in a round, and does not make the round longer.
+
+**Source**: the omniscient adversary of Blanchard and others, NeurIPS 2017 (arXiv 1703.02757), section 2.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from functools import cached_property
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
 from typing import Any
 
-from flobc.errors import NotFoundError
-from flobc.learning.task_api.calls import prefers_many
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector, concatenate
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
-from flobc.node.local_update import TrainedUpdate, Training, finish_training
+from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.seeds import derive_seed
-from flobc.node.trainer import derive_noise_secret
-from flobc.ports.stores import BlockStore
+from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker
+from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update
+from flobc.numerics.codecs.quantization import decode_floats
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.stores import BlockStore, Payload
 from flobc.preparation.genesis_builder import PreparedChain
-from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.identity import Identity
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.voting import is_base_open
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.duty_types import Train
+from flobc.protocol.roles.update_queue import is_open
+from flobc.protocol.sync_schemes import decide, get_timer_ms
+from flobc.research.attacks.attacker_builder import build_attacker
 from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
-from flobc.research.simulation.memory_budget import HELD_BYTES
 
-MAX_KNOWN = 50
-"""Attackers know the updates of at most this many honest trainers. More updates would hardly help them."""
-
-_Trained = tuple[Vector, int | None]
-"""A trained model, and the number of examples if the task reports it."""
-
-
-def _count_bytes(group: Mapping[int, _Trained]) -> int:
-    return sum(vector.nbytes for vector, _ in group.values())
+PATIENCE_PPM = 900_000
+"""Attackers wait for this share of a round's timer. Validators need the rest to fetch the updates and to vote."""
 
 
 @dataclass(frozen=True)
-class HonestUpdateOracle:
-    """Computes the updates that honest trainers will send, by training from the same model with the same seeds.
+class WaitingAttacker:
+    """An attacker that has trained the model ``trained`` from ``base``. ``forge`` lets it make and send its update."""
 
-    Attackers and the trainers themselves get the same result, so each training is computed once. Models that train in
-    one pass always form the same group, so the result does not depend on who asks first.
+    index: int
+    settings: TrainSettings
+    base: Vector
+    trained: Vector
+    is_running: Callable[[], bool]
+    forge: Callable[[], None]
+
+    @property
+    def base_height(self) -> int:
+        """The height of ``base``."""
+        return self.settings.round - 1
+
+
+@dataclass
+class Adversary:
+    """All attacking trainers of a run. ``drift_ppm`` says how much faster than ``clock`` a validator's timer may be.
+
+    ``blind_rounds`` collects the rounds in which omniscient attackers found no honest update.
     """
 
+    attacks: Mapping[int, Attack]
     engine: LearningEngine
     prepared: PreparedChain
-    get_shard: Callable[[int], Examples]
-    get_training: Callable[[int], TrainSettings]
+    shards: Sequence[Examples]
     blocks: BlockStore
-    seed: int
-    attacks: Mapping[int, Attack]
-    noise_key: Identity | None = None
-    _trained: ByteBoundedMemo[dict[int, _Trained]] = field(
-        default_factory=lambda: ByteBoundedMemo(HELD_BYTES, _count_bytes)
-    )
-    _agreed: ByteBoundedMemo[Any] = field(default_factory=lambda: ByteBoundedMemo(0, lambda _: 1))
+    clock: Scheduler
+    drift_ppm: int
 
-    def know(self, duty: Train) -> AttackerKnowledge:
-        """Return what an attacker knows when it trains.
+    def __post_init__(self) -> None:
+        self.omniscient = {index for index, attack in self.attacks.items() if isinstance(attack, OmniscientAttack)}
+        self.blind_rounds: set[int] = set()
+        self._keys = [identity.public_key for identity in self.prepared.trainers]
+        self._arrived: dict[bytes, Payload] = {}
+        self._unmasked: dict[tuple[bytes, int], bytes] = {}
+        self._waiting: list[WaitingAttacker] = []
+        self._known: dict[tuple[int, int], AttackerKnowledge] = {}
+        self._examined: ChainState | None = None
+        self._height = -1
+        self._timer: object = None
+        self._ending: object = None
 
-        **Raises** NotFoundError if the model to train from was deleted.
-        """
-        height = duty.base_height
-        base = self.engine.get_model(duty.model)
-        settings = self.prepared.settings
+    def wrap(self, member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
+        """Return the trainer that runs in place of ``member``."""
+        if member.index in self.attacks:
+            return build_attacker(member, learning, self.attacks[member.index], partial(self._know, member.index))
+        if self.omniscient and self.engine.coding.masked is not None:
+            return replace(member, maker=_WatchedMaker(member.identity.public_key, self._unmasked))
+        return member
+
+    def see(self, payload: Payload, state: ChainState) -> None:
+        """Register an update that is about to reach the validators."""
+        if is_open(state, payload.header):
+            self._arrived[payload.header.update_id] = payload
+            self._examined = None
+
+    def hold(self, attacker: WaitingAttacker) -> None:
+        """Let an attacker wait for the honest updates."""
+        self._waiting.append(attacker)
+        self._examined = None
+
+    def step(self, state: ChainState) -> None:
+        """Let the waiting attackers forge if it is time. Call this after every event."""
+        if not self.omniscient or state is self._examined or state.closed or state.scoring:
+            return
+        self._examined = state
+        if state.height != self._height:
+            self._forget_decided(state)
+        self._dismiss_late(state)
+        self._follow_timer(state)
+        if self._waiting and (self._ending == self._timer or self._would_close(state)):
+            self._release(state)
+
+    def _forget_decided(self, state: ChainState) -> None:
+        self._height = state.height
+        self._arrived = {update: each for update, each in self._arrived.items() if is_open(state, each.header)}
+        for trainer, base_height in list(self._unmasked):
+            if not is_base_open(state, trainer, base_height):
+                del self._unmasked[trainer, base_height]
+
+    def _dismiss_late(self, state: ChainState) -> None:
+        running = [attacker for attacker in self._waiting if attacker.is_running()]
+        self._waiting = []
+        for attacker in running:
+            if is_base_open(state, self._keys[attacker.index], attacker.base_height):
+                self._waiting.append(attacker)
+            else:
+                attacker.forge()
+
+    def _follow_timer(self, state: ChainState) -> None:
+        """Run the round's timer. While it has none, run the one that the attackers' updates would start (SYNC-8)."""
+        duration_ms = get_timer_ms(state.params.sync, state.round_view)
+        timer = (state.height, state.core.step, duration_ms is None)
+        if timer == self._timer or (duration_ms is None and not self._waiting):
+            return
+        self._timer = timer
+
+        def end() -> None:
+            if timer == self._timer:
+                self._ending = timer
+                self._examined = None
+
+        duration_ms = duration_ms or state.params.sync.round_timeout_ms
+        self.clock.call_later(duration_ms * PATIENCE_PPM // (PPM + self.drift_ppm), end)
+
+    def _would_close(self, state: ChainState) -> bool:
+        senders = [payload.header.trainer for payload in self._arrived.values()]
+        senders += [self._keys[attacker.index] for attacker in self._waiting]
+        view = replace(state.round_view, decided_trainers=frozenset(senders), decided_updates=len(senders))
+        return decide(state.params.sync, view) is not None
+
+    def _release(self, state: ChainState) -> None:
+        waiting = sorted(self._waiting, key=lambda attacker: attacker.index)
+        self._waiting = []
+        ordered = sorted(self._arrived.values(), key=lambda payload: (payload.header.base_height, payload.header.k))
+        newest = {payload.header.trainer: payload for payload in ordered}
+        arrived = {index: newest[key] for index, key in enumerate(self._keys) if key in newest}
+        decoded = (self._decode(payload) for index, payload in arrived.items() if index not in self.attacks)
+        honest = [update for update in decoded if update is not None]
+        if not honest:
+            self.blind_rounds.add(state.height + 1)
+            honest = [attacker.trained - attacker.base for attacker in waiting]
+        numbers = [attacker.index for attacker in waiting]
+        attackers = len((arrived.keys() & self.attacks.keys()).union(numbers))
+        by_base = {attacker.base_height: attacker for attacker in waiting}
+        shared = {height: self._build_knowledge(each, honest, attackers) for height, each in by_base.items()}
+        for attacker in waiting:
+            kind = type(self.attacks[attacker.index])
+            accomplices = [index for index in numbers if type(self.attacks[index]) is kind]
+            known = replace(shared[attacker.base_height], accomplices=accomplices)
+            self._known[attacker.index, attacker.base_height] = known
+            attacker.forge()
+
+    def _know(self, index: int, duty: Train) -> AttackerKnowledge | None:
+        return self._known.pop((index, duty.base_height), None)
+
+    def _decode(self, payload: Payload) -> Vector | None:
+        """Return an honest update, or None if an earlier process has masked it."""
+        coding = self.engine.coding
+        if coding.masked is not None:
+            chunk = self._unmasked.get((payload.header.trainer, payload.header.base_height))
+            return None if chunk is None else decode_floats(memoryview(chunk))
+        return decode_update(self.engine.reader.read(payload), coding.layout, coding.codec, coding.chunk_size).update
+
+    def _build_knowledge(self, attacker: WaitingAttacker, honest: list[Vector], attackers: int) -> AttackerKnowledge:
+        prepared = self.prepared
+        height = attacker.base_height
+        before = self.blocks.get(height - 1) if height > 1 else None
+        previous = prepared.initial_model if before is None else self.engine.get_model(before.header.model)
+        agreed: ByteBoundedMemo[Any] = ByteBoundedMemo(0, lambda _: 0)
 
         def train(start: Vector, examples: Examples, training: TrainSettings) -> Vector:
-            seed = derive_seed(self.seed, "attackers", height)
-            return self.prepared.task.train(start, examples, training, seed).vector - start
+            seed = derive_seed(prepared.settings.seed, "attackers", height)
+            return prepared.task.train(start, examples, training, seed).vector - start
 
         return AttackerKnowledge(
-            honest=[self._train(index, duty.model, height)[0] - base for index in self._known],
-            attackers=len(self.attacks),
-            last_step=base - self._get_previous(duty, base),
-            base=base,
-            first=self.prepared.initial_model,
+            honest=honest,
+            attackers=attackers,
+            accomplices=(),
+            last_step=attacker.base - previous,
+            base=attacker.base,
+            first=prepared.initial_model,
             round=height + 1,
-            rounds=settings.rounds,
+            rounds=prepared.settings.rounds,
             layout=self.engine.coding.layout,
             examples=self._pooled,
-            settings=self.get_training(height),
+            settings=attacker.settings,
             train=train,
-            once=lambda name, compute: self._agreed.get(f"{height}/{name}".encode(), compute),
+            once=lambda name, compute: agreed.get(name.encode(), compute),
         )
-
-    def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
-        """Return the same as ``LearningEngine.train_updates``, and reuse the trainings that attackers know."""
-        if not self._shared or trainings[0].state is not None:  # attackers do not know a trainer's own state
-            return self.engine.train_updates(model, trainings)
-        height = trainings[0].settings.round - 1
-        base = self.engine.get_model(model)
-        indices = {self._derive_seed(index, height): index for index in self._shared}
-        others = [each for each in trainings if each.seed not in indices]
-        computed = iter(self.engine.train_updates(model, others)[1] if others else ())
-
-        def reuse(training: Training) -> TrainedUpdate:
-            vector, examples = self._train(indices[training.seed], model, height)
-            return replace(finish_training(self.engine.coding, base, training, vector), examples=examples)
-
-        return base, [reuse(each) if each.seed in indices else next(computed) for each in trainings]
-
-    @cached_property
-    def _known(self) -> list[int]:
-        """The trainers whose honest updates the attackers know."""
-        return [index for index in range(len(self.prepared.trainers)) if index not in self.attacks][:MAX_KNOWN] or [0]
-
-    @cached_property
-    def _shared(self) -> list[int]:
-        """The trainers that get their first training from this object. Attackers with true examples are among them."""
-        knowing = {index: attack for index, attack in self.attacks.items() if isinstance(attack, OmniscientAttack)}
-        true = [index for index, attack in knowing.items() if type(attack).poison_examples is Attack.poison_examples]
-        return [*(index for index in self._known if index not in self.attacks), *true[:MAX_KNOWN]] if knowing else []
 
     @cached_property
     def _pooled(self) -> Examples:
         """The attackers' examples. A task that divides its data itself can train on only one shard at a time."""
-        count = 1 if has_capability(self.prepared.task, PartitionedTask) else MAX_KNOWN
-        return concatenate([self.get_shard(index) for index in sorted(self.attacks)[:count]])
+        if has_capability(self.prepared.task, PartitionedTask) or self.prepared.settings.partition == "shared":
+            return self.shards[min(self.attacks)]
+        return concatenate([self.shards[index] for index in sorted(self.attacks)])
 
-    @cached_property
-    def _is_stacked(self) -> bool:
-        """Whether the models train in one pass, which is several times faster for small ones."""
-        return prefers_many(self.engine.task, self.get_shard(self._known[0]))
 
-    def _train(self, index: int, model: bytes, height: int) -> _Trained:
-        """Return the result of a trainer's first training at this height."""
-        group = sorted({*self._known, *self._shared}) if self._is_stacked else [index]
+@dataclass(frozen=True)
+class _WatchedMaker(UpdateMaker):
+    """Keeps an honest trainer's update before it is masked, because no key opens a single masked payload."""
 
-        def compute() -> dict[int, _Trained]:
-            trained = self.engine.train_updates(model, [self._build_training(each, model, height) for each in group])[1]
-            # Every result has its vector, because no update was requested.
-            pairs = zip(group, trained, strict=True)
-            return {number: (each.vector, each.examples) for number, each in pairs if each.vector is not None}
+    trainer: bytes
+    unmasked: dict[tuple[bytes, int], bytes]
 
-        return self._trained.get(f"{height}/{group[0]}".encode(), compute)[index]
-
-    def _derive_seed(self, index: int, height: int) -> int:
-        return derive_seed(self.seed, "train", index, height, 0)
-
-    def _build_training(self, index: int, model: bytes, height: int) -> Training:
-        chain = get_chain_id(self.prepared.genesis)
-        trainer = self.prepared.trainers[index]
-        secret = derive_noise_secret(self.noise_key or trainer, chain, trainer.public_key, height, 0)
-        settings = self.get_training(height)
-        return Training(model, None, self.get_shard(index), settings, self._derive_seed(index, height), secret=secret)
-
-    def _get_previous(self, duty: Train, base: Vector) -> Vector:
-        """Return the model one height before ``base``, or ``base`` if that model does not exist or was deleted."""
-        block = None if duty.base_height < 2 else self.blocks.get(duty.base_height - 1)
-        digest = self.prepared.genesis.initial_model if block is None else block.header.model
-        try:
-            return self.engine.get_model(digest)
-        except NotFoundError:
-            return base
+    def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
+        if trained.update is not None:
+            self.unmasked[self.trainer, duty.base_height] = bytes(trained.update.chunks[0])
+        return trained.update

@@ -38,7 +38,7 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import is_genuine
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
-from flobc.node.trainer import TrainerContext, TrainerSpec
+from flobc.node.trainer import TrainerContext
 from flobc.node.validator import ValidatorNode
 from flobc.node.validator_jobs import LocalScorer
 from flobc.numerics.codecs.chunking import EncodedUpdate
@@ -52,15 +52,15 @@ from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, compute_update_id
 from flobc.protocol.params import ChainParams
+from flobc.protocol.roles.update_queue import is_open
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
-from flobc.research.attacks.registry import build_attacks
-from flobc.research.simulation.attacker_knowledge import HonestUpdateOracle
+from flobc.research.attacks.attacker_builder import fit_attack
+from flobc.research.simulation.attacker_knowledge import Adversary
 from flobc.research.simulation.memory_budget import DECODED_BYTES, HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
-from flobc.research.simulation.result_tables import ResultCollector, explain_stop
+from flobc.research.simulation.node_behaviour import choose_behaviour
+from flobc.research.simulation.result_collector import ResultCollector
 from flobc.research.simulation.scenario import Scenario
-from flobc.research.simulation.steering import build_approval, build_training_plan, describe_steering, get_training
-from flobc.research.simulation.stragglers import Speeds
+from flobc.research.simulation.steering import build_approval, build_training_plan, describe_steering
 from flobc.research.simulation.trainer_states import TrainerStates
 from flobc.research.simulation.trainers import FIRST_ENTROPY, Trainers, TrainingPool
 
@@ -73,6 +73,10 @@ TEST_MS = 1
 """Virtual time of a test, which does not affect the chain."""
 _COMPUTED = ("train", "evaluate", "score", "assess", "test")
 """The jobs that call the task, which can be in other processes."""
+
+
+class ChainStoppedError(FlobcError):
+    """The nodes that run cannot make the next block."""
 
 
 @dataclass(frozen=True)
@@ -119,12 +123,9 @@ class SimulationEngine:
         )
         waiting = () if deps.computing is None else _COMPUTED
         self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
-        self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
-        self.attacks = {
-            index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
-            for index, attack in build_attacks(settings).items()
-        }
-        self._attackers = {prepared.trainers[index].public_key for index in self.attacks}
+        self.behaviour = choose_behaviour(settings, scenario, prepared, deps.shards)
+        self.speeds = self.behaviour.speeds
+        self._attackers = {prepared.trainers[index].public_key for index in self.behaviour.attacks}
         if stores.models.get(genesis.initial_model) is None:
             stores.models.put(genesis.initial_model, prepared.initial_model)
         release(prepared.initial_model)
@@ -141,10 +142,12 @@ class SimulationEngine:
         self._retention = Retention(
             self._engine, None if stores.keeps_payloads else stores.payloads, genesis.initial_model
         )
+        self._retention.serves_trainers = True
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
         self.log.on_commit.append(self._record_block)
-        self.collector = ResultCollector(settings, prepared, deps.observer, self.clock)
+        self.collector = ResultCollector(prepared, self.behaviour.attack_names, deps.observer, self.clock)
         self._states = TrainerStates(prepared.task, stores.state_directory, settings.trainers)
+        self.adversary = self._build_adversary()
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
@@ -169,7 +172,7 @@ class SimulationEngine:
         The run ends earlier if an observer asks for it, if the trainers' scripts have finished, or as
         ``patience`` in the settings says.
 
-        **Raises** FlobcError if no running node can close the next round.
+        **Raises** ChainStoppedError if no running node can close the next round.
         """
         self._rounds = rounds
         self._start_nodes()
@@ -193,7 +196,7 @@ class SimulationEngine:
         # The loop runs short jobs itself, so it must compute exactly like the workers.
         with limited_threads(), inline():
             if not self.clock.run_until(is_finished):
-                raise FlobcError(self._explain_stop())
+                raise ChainStoppedError(self._explain_stop())
         if has_capability(task, ProcessTask):
             task.finish(self._engine.get_model(self.state.head.header.model))
 
@@ -202,26 +205,22 @@ class SimulationEngine:
         self._executor.shutdown(wait=True, cancel_futures=True)
         self._states.close()
 
+    def _build_adversary(self) -> Adversary:
+        deps = self._deps
+        attacks = {
+            index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
+            for index, attack in self.behaviour.attacks.items()
+        }
+        drift_ppm = self._scenario.clocks.drift
+        return Adversary(
+            attacks, self._engine, deps.prepared, deps.shards.trainers, deps.stores.blocks, self.clock, drift_ppm
+        )
+
     def _build_trainers(self) -> Trainers:
         prepared = self._deps.prepared
         shards = self._deps.shards
         seed = self._settings.seed
         stores = self._deps.stores
-        oracle = HonestUpdateOracle(
-            self._engine,
-            prepared,
-            shards.trainers.__getitem__,
-            lambda height: get_training(self.state, height),
-            stores.blocks,
-            seed,
-            self.attacks,
-            stores.noise_key,
-        )
-
-        def wrap(member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
-            attack = self.attacks.get(member.index)
-            return member if attack is None else build_attacker(member, learning, attack, oracle.know)
-
         return Trainers(
             learning=TrainerContext(
                 self._engine,
@@ -236,11 +235,12 @@ class SimulationEngine:
             ),
             identities=prepared.trainers,
             shards=shards.trainers,
-            wrap=wrap,
+            adversary=self.adversary,
             clock=self.clock,
             speeds=self.speeds,
-            pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual, training=oracle),
+            pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual),
             publish=self._publish,
+            on_abandoned=self.collector.on_abandoned,
             ask_to_join=self._ask_to_join,
             announce=self._announce,
             build_join=self._build_join,
@@ -281,8 +281,16 @@ class SimulationEngine:
             if repeats:  # after a power failure, the log may lack records of updates whose payloads survived
                 self._signed[header.trainer, header.base_height, header.k] = compute_update_id(header)
             elif is_base_allowed(sync, header.base_height, self.state.height):
-                self._arrive(header)
+                self._arrive_again(header)
         self._trainers.remember(newest)
+
+    def _arrive_again(self, header: UpdateHeader) -> None:
+        """Deliver an update that was published before the run was resumed."""
+        if is_open(self.state, header):
+            self.collector.on_published(header)
+            if self.adversary.omniscient and (payload := self._load_genuine(header.update_id)) is not None:
+                self.adversary.see(payload, self.state)
+        self._arrive(header)
 
     def _build_validator(self, index: int) -> ValidatorNode:
         prepared = self._deps.prepared
@@ -317,8 +325,8 @@ class SimulationEngine:
         for index in self._wake_trainers(state):
             self.clock.call_later(0, functools.partial(self._trainers.on_head, index, state))
 
-    def _publish(self, index: int, payload: Payload) -> None:
-        """Send a trainer's update to the validators.
+    def _publish(self, index: int, payload: Payload, waited_ms: int = 0) -> None:
+        """Send a trainer's update to the validators, as if it had been sent ``waited_ms`` ago.
 
         A payload that its trainer did not sign, or that does not match the signed root, is ignored and never stored.
         Otherwise anyone could send a false payload that takes the place of the real payload (ROUND-4).
@@ -331,7 +339,10 @@ class SimulationEngine:
                 return
             payload = stored  # only the update that was signed first counts (ROUND-2)
         update = compute_update_id(payload.header)
-        delay_ms = self._send(index, payload.header)
+        delay_ms = max(0, self._send(index, payload.header, self.clock.now_ms - waited_ms) - waited_ms)
+        self.collector.on_published(payload.header)
+        if self.adversary.omniscient:  # just before the validators, or this update could close the round
+            self.clock.call_later(max(0, delay_ms - 1), lambda: self.adversary.see(payload, self.state))
         due_ms = self.clock.now_ms + delay_ms
         self._arrivals[due_ms] += 1
 
@@ -352,8 +363,8 @@ class SimulationEngine:
 
         self.clock.submit("receive", receive, delay_ms, arrive)
 
-    def _send(self, index: int, header: UpdateHeader) -> int:
-        """Return how many milliseconds an update needs to reach the validators."""
+    def _send(self, index: int, header: UpdateHeader, sent_ms: int) -> int:
+        """Return how many milliseconds after ``sent_ms`` an update needs to reach the validators."""
         return NETWORK_MS
 
     def _load_genuine(self, update: bytes) -> Payload | None:
@@ -406,6 +417,7 @@ class SimulationEngine:
     def _is_finished(self) -> bool:
         """Run the validators until the chain stops changing. Return whether the run is finished."""
         self._step_validators()
+        self._step_attackers()
         return self.state.height >= self._rounds and self.state.height in self.collector.tests
 
     def _is_finished_or_over(self) -> bool:
@@ -417,6 +429,10 @@ class SimulationEngine:
         if 0 < self._rounds < self._deps.tests_from:
             self._test_model()
         return self._is_finished()
+
+    def _step_attackers(self) -> None:
+        if self.state.height < self._rounds:
+            self.adversary.step(self.state)
 
     def _step_validators(self) -> None:
         if self._is_arriving:  # so that one job checks all updates of this millisecond
@@ -504,6 +520,38 @@ class SimulationEngine:
                 "--dp-epsilon if less privacy is acceptable."
             )
         return explain_stop(self.state)
+
+
+def explain_stop(state: ChainState) -> str:
+    """Return a message that says why the chain can make no more blocks, and what to do (ROUND-16)."""
+    quorum = state.quorum
+    validators = len(state.validators)
+    if state.closed is not None:
+        return (
+            f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "
+            f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
+            "start the missing validators."
+        )
+    if state.scoring is not None and state.scoring.masked is not None:
+        return (
+            f"The chain stopped at height {state.height}: {len(state.scoring.masked.shares)} of {validators} "
+            f"validators helped to unmask the round's sum, but {quorum} must; start the missing validators."
+        )
+    if state.scoring is not None:
+        return (
+            f"The chain stopped at height {state.height}: {len(state.scoring.current.measurements)} of {validators} "
+            f"validators assessed the round's model, but {quorum} must and then continue; start the missing validators."
+        )
+    voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
+    if len(voters) >= quorum and state.core.cohort is not None:
+        return (
+            f"The chain stopped at height {state.height}: secure aggregation needs the updates of "
+            f"{state.params.sync.min_updates} trainers, but has {state.round_view.decided_updates}; start others."
+        )
+    return (
+        f"The chain stopped at height {state.height}: {len(voters)} of {validators} validators voted in the "
+        f"open round, but {quorum} must; start the missing validators or trainers."
+    )
 
 
 def can_check_together(params: ChainParams) -> bool:

@@ -13,7 +13,6 @@ import hashlib
 from concurrent.futures import Future
 
 from flobc.chain.seeded_keys import derive_identity, derive_operator
-from flobc.errors import FlobcError
 from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.validator import ValidatorNode
@@ -34,11 +33,10 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.research.attacks.byzantine_validators import choose_accomplices
-from flobc.research.attacks.registry import parse_validator_attack
 from flobc.research.simulation.churn import list_cuts, plan_churn
 from flobc.research.simulation.clock_skew import NodeClock
 from flobc.research.simulation.distributions import draw_share
-from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.simulation.engine import ChainStoppedError, EngineDeps, SimulationEngine
 from flobc.research.simulation.network import Network, Node
 from flobc.research.simulation.scenario_loader import SimulationSpec, list_joiners
 from flobc.research.simulation.steering import build_approval
@@ -78,9 +76,9 @@ class FaultyEngine(SimulationEngine):
         self._passed: dict[int, ChainState] = {}
         self._is_over = False
         super().__init__(settings, deps, scenario)
-        attacks = map(parse_validator_attack, scenario.attacks.validators)
+        behaviour = self.behaviour
         self._accomplices = choose_accomplices(
-            attacks, settings, deps.prepared, self.attacks, self.clock, lambda: self.log.state
+            behaviour.validator_attacks, settings, deps.prepared, behaviour.attacks, self.clock, lambda: self.log.state
         )
         self.log.on_append = self._on_append
         self._steps = build_step_coding(deps.prepared.genesis)
@@ -128,7 +126,8 @@ class FaultyEngine(SimulationEngine):
 
     def _is_finished(self) -> bool:
         if self._is_over:
-            raise FlobcError(self._explain_stop())
+            raise ChainStoppedError(self._explain_stop())
+        self._step_attackers()
         return self._rounds in self.collector.tests
 
     def _explain_stop(self) -> str:
@@ -195,16 +194,15 @@ class FaultyEngine(SimulationEngine):
         node = ValidatorNode(environment, prepared.validators[index], scorer, deps.stores.seals)
         return VirtualValidator(node, follower, clock, self.clock, self._scenario.network.poll)
 
-    def _send(self, index: int, header: UpdateHeader) -> int:
+    def _send(self, index: int, header: UpdateHeader, sent_ms: int) -> int:
         node = Node("trainer", index)
-        now_ms = self.clock.now_ms
         update = compute_update_id(header).hex()
         size_bytes = header.size_bytes + HEADER_BYTES
-        at_ms = self.network.send(node, now_ms, size_bytes, "updates", "update", update)
+        at_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update", update)
         if self.network.is_doubled("update", update):
-            again_ms = self.network.send(node, now_ms, size_bytes, "updates", "update again", update)
-            self.clock.call_later(again_ms - now_ms, lambda: self._arrive(header))
-        return at_ms - now_ms
+            again_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update again", update)
+            self.clock.call_later(max(1, again_ms - self.clock.now_ms), lambda: self._arrive(header))
+        return at_ms - sent_ms
 
     def _deliver(self, header: UpdateHeader) -> None:
         for validator in self._validators:

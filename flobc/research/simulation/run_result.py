@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -20,10 +21,11 @@ from flobc.analysis.site_table import SiteTable
 from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
-from flobc.chain.round_observers import TestReport
+from flobc.chain.round_observers import RoundReport, TestReport
 from flobc.chain.run_directory import Stores
 from flobc.chain.summary import (
     BlockSummary,
+    TrainerTotals,
     describe_outcome,
     explain_outcome,
     get_trust_shares,
@@ -40,6 +42,7 @@ from flobc.learning.task_api.task import Examples, Splits, Vector
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
 from flobc.learning.task_api.triggers import Probe, measure_triggers
 from flobc.model_export.export import read_model
+from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.resolve import describe_settings
 from flobc.protocol.best_model import BestModel
@@ -47,7 +50,9 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.research.simulation.result_collector import UndecidedUpdate
 from flobc.research.simulation.steering import get_training
+from flobc.research.simulation.stragglers import Speeds
 from flobc.text.formatting import show_count
 
 Row = dict[str, Any]
@@ -56,11 +61,20 @@ Callback = Callable[[Row], object]
 """A function that gets the row of each finished round. If it returns True, the run ends."""
 
 
-def build_history_row(block: BlockSummary, test: TestReport | None, seconds: float | None) -> Row:
-    """Return a round as a row: its model's results on the test set, the numbers of updates, and its duration."""
+_SCENARIO_COLUMNS = ("unused", "closing", "mean_staleness", "max_staleness", "payload_bytes", "log_bytes")
+
+
+def build_history_row(
+    block: BlockSummary, test: TestReport | None, report: RoundReport | None, *, has_scenario: bool
+) -> Row:
+    """Return a row of ``RunResult.history``. ``report`` is None if an earlier process computed the round."""
     values = {} if test is None else test.values
     counts = {"accepted": block.accepted, "rejected": block.num_rejected}
-    return {"height": block.height, **values, **counts, "seconds": seconds}
+    row: Row = {"height": block.height, **values, **counts, "seconds": None if report is None else report.seconds}
+    if has_scenario and report is not None:
+        row |= {"virtual_ms": report.virtual_ms, "awake": report.awake, "late": report.late}
+        row |= {name: getattr(report.block, name) for name in _SCENARIO_COLUMNS}
+    return row
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -74,8 +88,10 @@ class RunResult:
         directory: Where the run is stored, or None if it is only in memory.
         prepared: The task, the genesis and the nodes' keys.
         stores: The log, and the stores of blocks, models and updates.
-        seconds: The duration of each round that this process computed, by height.
+        reports: The report on each round that this process computed, by height.
         attacks: The name of each attacker's attack, by the trainer's number.
+        shards: The data of each node.
+        speeds: The virtual durations of the nodes' work.
         test_set: The examples on which the models are tested.
         test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
         splits: The whole data set, or None if the task divides its data itself.
@@ -83,6 +99,12 @@ class RunResult:
         best: The certified headers that name the best model, or None if the validators measured none.
         site_nodes: The name and the keys of each site, if the trainers are sites.
         script_tests: The ``site_tests`` of a script, which only its running processes can measure.
+        scenario: The YAML of the run's scenario, or None if it has none.
+        virtual_ms: The time on the run's clock at its end. It starts again if a run is resumed.
+        network_bytes: The bytes that a scenario's network has carried, by kind.
+        undecided_updates: ``undecided`` as objects.
+        deviations: Sentences on where the run differs from what its settings suggest, such as lost updates. ``run``
+            also logs them as warnings.
     """
 
     state: ChainState
@@ -91,8 +113,10 @@ class RunResult:
     directory: Path | None
     prepared: PreparedChain
     stores: Stores
-    seconds: Mapping[int, float]
+    reports: Mapping[int, RoundReport]
     attacks: Mapping[int, str]
+    shards: Shards
+    speeds: Speeds
     test_set: Examples
     test_groups: npt.NDArray[np.str_] | None
     splits: Splits | None = None
@@ -100,6 +124,11 @@ class RunResult:
     best: BestModel | None = None
     site_nodes: tuple[SiteNodes, ...] = ()
     script_tests: Sequence[Row] = ()
+    scenario: str | None = None
+    virtual_ms: int = 0
+    network_bytes: Mapping[str, int] = field(default_factory=dict)
+    undecided_updates: Sequence[UndecidedUpdate] = ()
+    deviations: Sequence[str] = ()
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -110,7 +139,12 @@ class RunResult:
     @property
     def settings(self) -> list[dict[str, str]]:
         """One row per parameter that the run has read: its name ``parameter``, its ``value`` and its ``source``."""
-        return describe_settings(self.prepared.settings)
+        return describe_settings(self.prepared.settings, "run" if self.scenario is None else "simulation")
+
+    @property
+    def seconds(self) -> dict[int, float]:
+        """The duration of each round that this process computed, by height."""
+        return {height: report.seconds for height, report in self.reports.items()}
 
     @property
     def test_accuracy(self) -> float | None:
@@ -125,13 +159,53 @@ class RunResult:
 
     @cached_property
     def history(self) -> list[Row]:
-        """One row per round: height, loss and metrics on the test set, accepted and rejected updates, seconds."""
+        """One row per round: height, loss and metrics on the test set, accepted and rejected updates, seconds.
+
+        With a scenario, rows also have ``virtual_ms``, ``awake``, ``late``, ``unused``, ``closing``,
+        ``mean_staleness``, ``max_staleness``, ``payload_bytes`` and ``log_bytes`` (`flobc docs simulation`).
+        """
         return [
             build_history_row(
-                summarize_block(self.state.genesis, block), self.tests.get(block.height), self.seconds.get(block.height)
+                summarize_block(self.state.genesis, block),
+                self.tests.get(block.height),
+                self.reports.get(block.height),
+                has_scenario=self.scenario is not None,
             )
             for block in self.blocks
         ]
+
+    @cached_property
+    def trainers(self) -> list[Row]:
+        """One row per trainer, even if the chain never admitted it.
+
+        Rows have the number ``trainer``, ``key``, ``trust_share``, ``mean_weight``, the numbers of ``accepted``,
+        ``rejected`` and ``late`` updates, ``examples``, the mean virtual ``training_ms``, ``attack`` and ``site``.
+        """
+        late = Counter(update.trainer for update in self.undecided_updates if update.is_late)
+        sites = {site.trainer: site.name for site in self.site_nodes}
+        return [
+            {
+                "trainer": number,
+                **summary.to_row(),
+                "late": late[number],
+                "examples": len(self.shards.trainers[number]),
+                "training_ms": round(self.speeds.get_mean_ms(number)),
+                "attack": self.attacks.get(number, ""),
+                "site": sites.get(summary.key, ""),
+            }
+            for number, summary in enumerate(TrainerTotals(self.blocks).summarize(self.state, self._numbers))
+        ]
+
+    @property
+    def undecided(self) -> list[Row]:
+        """One row per update that is in no block: ``height`` of the round, ``trainer``, ``base_height``, ``reason``.
+
+        An update is *late* if it was ``too_stale`` before validators had decided it, or already during its training,
+        which was then ``abandoned``. It is ``superseded`` if a block has used another of its trainer's updates from
+        this or a later base. The other reasons are a trainer that was ``removed``, and an update that is still
+        ``open``. A resumed run has only the rows since it was resumed.
+        """
+        return [asdict(update) for update in self.undecided_updates]
 
     @cached_property
     def updates(self) -> list[Row]:

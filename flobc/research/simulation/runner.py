@@ -7,7 +7,7 @@ import logging
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -38,16 +38,15 @@ from flobc.chain.run_directory import (
     validate_no_simulation,
     validate_room,
 )
-from flobc.config.attack_notation import name_attackers
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import UsageError
 from flobc.learning.data.site_results import measure_scripts
 from flobc.learning.frameworks.pytorch.device import set_device
-from flobc.learning.task_api.calls import assign_all_nodes, closing_task
+from flobc.learning.task_api.calls import assign_all_nodes, closing_task, prefers_many
 from flobc.learning.task_api.capabilities import ProcessTask, SerialTask, has_capability
 from flobc.learning.task_api.task import DatasetExamples, Task
-from flobc.learning.task_api.triggers import build_probes
+from flobc.learning.task_api.triggers import Probe, build_probes
 from flobc.learning.tasks import get_task
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.mapped_vectors import move_to_file
@@ -58,13 +57,20 @@ from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
 from flobc.protocol.best_model import get_monitored
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.params import get_sizes, set_sizes
-from flobc.research.attacks.registry import build_attacks
-from flobc.research.simulation.engine import EngineDeps, SimulationEngine
+from flobc.research.attacks.registry import read_attacks
+from flobc.research.simulation.deviations import list_deviations, validate_rule
+from flobc.research.simulation.engine import ChainStoppedError, EngineDeps, SimulationEngine
+from flobc.research.simulation.faulty_engine import FaultyEngine
 from flobc.research.simulation.memory_budget import LARGE_BYTES, count_workers, has_room, move_to_disk
+from flobc.research.simulation.node_behaviour import choose_behaviour
+from flobc.research.simulation.result_files import save_results
 from flobc.research.simulation.run_result import Callback, RunResult, build_history_row
+from flobc.research.simulation.scenario import Scenario
+from flobc.research.simulation.scenario_loader import SimulationSpec, prepare_simulation
 from flobc.research.simulation.task_fingerprint import record_fingerprint, validate_same_task
 from flobc.research.simulation.task_workers import TaskInProcesses
 
@@ -72,6 +78,8 @@ logger = logging.getLogger(__name__)
 
 KEPT_BYTES = 2**30
 """A run in memory keeps its updates if they need at most about this much. Its models can then be recomputed."""
+MIN_FOR_PROCESSES = 200
+"""With fewer trainers per round, a scenario gains less from worker processes than it takes to start them."""
 MAX_TRACKED = 50
 """Trackers get the trust of at most this many trainers."""
 
@@ -79,16 +87,14 @@ MAX_TRACKED = 50
 class Recorder(Observer):
     """Forwards all events to ``observer``, and gives the row of each round to ``callbacks`` and ``trackers``."""
 
-    def __init__(self, observer: Observer, callbacks: Sequence[Callback], trackers: Sequence[Tracker]) -> None:
+    def __init__(
+        self, observer: Observer, callbacks: Sequence[Callback], trackers: Sequence[Tracker], *, has_scenario: bool
+    ) -> None:
+        self._has_scenario = has_scenario
         self._observer = observer
         self._callbacks = callbacks
         self._trackers = trackers
-        self._rounds: dict[int, RoundReport] = {}
-
-    @property
-    def seconds(self) -> dict[int, float]:
-        """The duration of each round."""
-        return {height: report.seconds for height, report in self._rounds.items()}
+        self.reports: dict[int, RoundReport] = {}
 
     def on_start(self, state: ChainState, rounds: int, warning: str | None) -> None:
         """Forward the start of the run."""
@@ -100,22 +106,23 @@ class Recorder(Observer):
 
     def on_round(self, report: RoundReport) -> None:
         """Keep the round until its model is tested."""
-        self._rounds[report.block.height] = report
+        self.reports[report.block.height] = report
         self._observer.on_round(report)
 
     def on_test(self, report: TestReport) -> bool:
         """Call the callbacks with the row of the round. Return True if one of them ends the run."""
         ends = [self._observer.on_test(report)]
-        round_row = self._rounds.get(report.height)
+        round_row = self.reports.get(report.height)
         if round_row is not None:  # the first test measures a model that this run did not train
-            row = build_history_row(round_row.block, report, round_row.seconds)
+            row = build_history_row(round_row.block, report, round_row, has_scenario=self._has_scenario)
             ends += [is_true(callback(dict(row))) for callback in self._callbacks]
             del row["height"]
+            row.pop("closing", None)  # trackers take only numbers
             tracked = list(round_row.trainers.items())[:MAX_TRACKED]
             row |= {f"trust/trainer_{index}": trainer.trust_share for index, trainer in tracked}
             for tracker in self._trackers:
                 tracker.log(report.height, row)
-            self._rounds[report.height] = dataclasses.replace(round_row, trainers={})
+            self.reports[report.height] = dataclasses.replace(round_row, trainers={})
         return any(ends)
 
 
@@ -124,79 +131,184 @@ def is_true(answer: object) -> bool:
     return isinstance(answer, bool | np.bool_) and bool(answer)
 
 
+@dataclass(frozen=True)
+class RunRequest:
+    """What to run.
+
+    Attributes:
+        settings: The value of every parameter.
+        task: The task that the settings are for.
+        is_named: Whether the settings name the task. Then workers can load it, and a resumed run finds it again.
+        simulation: The scenario from which the settings come, if there is one.
+        root: The run's directory, or None for a run in memory.
+        shards: The data, if it is loaded already.
+        tests_from: The models before this height are not tested, except the first and the last.
+        keeps_updates: Whether a run in memory keeps its updates if there is room.
+    """
+
+    settings: ResolvedSettings
+    task: Task
+    is_named: bool
+    simulation: SimulationSpec | None
+    root: Path | None
+    shards: Shards | None = None
+    tests_from: int = 0
+    keeps_updates: bool = True
+
+    @property
+    def scenario(self) -> Scenario:
+        """The scenario; an empty one for a plain run."""
+        return Scenario() if self.simulation is None else self.simulation.scenario
+
+    @property
+    def text(self) -> str | None:
+        """The scenario's YAML, or None for a plain run."""
+        return None if self.simulation is None else self.simulation.text
+
+
 def run_chain(
     settings: ResolvedSettings,
     task: Task,
     *,
     is_named: bool,
+    simulation: SimulationSpec | None = None,
     directory: Path | str | None = None,
     callbacks: Callback | Sequence[Callback] = (),
     observer: Observer | None = None,
 ) -> RunResult:
-    """Do the work of :func:`flobc.api.run`.
+    """Do the work of :func:`flobc.api.run`. ``RunRequest`` describes the arguments."""
+    request = RunRequest(settings, task, is_named, simulation, None if directory is None else Path(directory))
+    result, stopped = _run(request, observer or Observer(), [callbacks] if callable(callbacks) else callbacks)
+    if stopped:
+        raise ChainStoppedError(stopped)
+    for sentence in result.deviations:
+        logger.warning("%s", sentence)
+    return result
 
-    ``is_named`` says whether the settings name the task. Then workers can load it, and a resumed run finds it again.
-    """
-    build_attacks(settings)  # finds mistakes before the data is loaded
-    set_device(settings.device)
-    root = None if directory is None else Path(directory)
-    restore_encoding(root, task)
-    shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
-    validation = shards.validators[0] if shards.splits is None else shards.splits.validation
-    probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
-    observer = observer or Observer()
-    prepared = prepare_run(settings, task, shards, root)
+
+def run_trial(
+    simulation: SimulationSpec,
+    task: Task,
+    *,
+    directory: Path | None = None,
+    observer: Observer | None = None,
+    shards: Shards | None = None,
+    tests_from: int = 0,
+) -> tuple[RunResult, str]:
+    """Run one of many scenarios, on one core. Return its result, and why its chain stopped early, or no text."""
+    settings = replace(simulation.settings, workers=1)
+    request = RunRequest(settings, task, False, simulation, directory, shards, tests_from, keeps_updates=False)
+    return _run(request, observer or Observer(), ())
+
+
+def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback]) -> tuple[RunResult, str]:
+    settings = request.settings
+    task = request.task
+    root = request.root
+    prepared, shards, probes = _prepare(request)
     observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
     workers = settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
-    recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
-    is_serial = _needs_processes(task, shards)
+    recorder = Recorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
+    processes = workers if workers > 1 and _needs_processes(request, shards) else 1
     sites = list_sites(prepared, shards)
+    stopped = ""
     with (
         closing_task(task),
-        open_stores(root, settings, prepared, sites=sites) as stores,
-        tracking(trackers, prepared) as results,
-        open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
+        open_stores(root, settings, prepared, request.text, sites, keeps_updates=request.keeps_updates) as stores,
+        tracking(trackers, prepared) as tracked,
+        open_processes(settings, task, processes, is_named=request.is_named) as computing,
     ):
         if root is not None:
-            _record_task(root, prepared, shards, is_named=is_named)
-        simulation = SimulationEngine(settings, EngineDeps(prepared, shards, stores, recorder, workers, computing))
-        with closing(simulation):
-            simulation.run(settings.rounds)
-        if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
-            save_settings(root, end_at(fit_training(settings, task), simulation.state.height))
-        results["head"] = simulation.state.head_digest.hex()
-        result = RunResult(
-            state=simulation.state,
-            blocks=tuple(filter(None, map(stores.blocks.get, range(1, simulation.state.height + 1)))),
-            tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.collector.tests}.items())),
-            directory=root,
-            prepared=prepared,
-            stores=stores,
-            seconds=recorder.seconds,
-            attacks=name_attackers(settings.attacks, settings.trainers),
-            test_set=shards.test,
-            test_groups=shards.test_groups,
-            splits=shards.splits,
-            probes=probes,
-            best=simulation.best,
-            site_nodes=sites,
+            record_data(root, task, shards.splits)
+            if not request.is_named and request.simulation is None:  # a resumed run must have the same task
+                record_fingerprint(root, prepared, shards)
+        deps = EngineDeps(prepared, shards, stores, recorder, workers, computing, request.tests_from)
+        engine = FaultyEngine(request.simulation, deps) if request.simulation else SimulationEngine(settings, deps)
+        build_result = partial(_build_result, request, engine, deps, recorder, probes)
+        try:
+            with closing(engine):
+                engine.run(settings.rounds)
+        except ChainStoppedError as error:
+            stopped = str(error)
+        finally:  # a scenario cannot be resumed, so even an interrupted one leaves its results
+            if root is not None and request.simulation is not None:
+                save_results(root, build_result())
+        if stopped:
+            return build_result(), stopped
+        if root is not None and engine.state.height < settings.rounds:  # it ended early, and is finished
+            save_settings(root, end_at(fit_training(settings, task), engine.state.height))
+        tracked["head"] = engine.state.head_digest.hex()
+        result = build_result()
+        return _add_script_tests(result) if has_capability(task, ProcessTask) else result, ""
+
+
+def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe]]:
+    """Load the data and build the genesis. This writes nothing. **Raises** UsageError for a mistake in the request."""
+    settings = request.settings
+    task = request.task
+    read_attacks(settings)  # finds mistakes before the data is loaded
+    validate_rule(settings)
+    if request.simulation is not None and request.root is not None:
+        validate_no_run(request.root)
+    set_device(settings.device)
+    restore_encoding(request.root, task)
+    shards = request.shards or build_shards(settings, task)  # before the model, which some tasks build from examples
+    validation = shards.validators[0] if shards.splits is None else shards.splits.validation
+    probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
+    prepared = prepare_run(settings, task, shards, request.root, request.simulation)
+    choose_behaviour(settings, request.scenario, prepared, shards)
+    return prepared, shards, probes
+
+
+def validate_no_run(root: Path) -> None:
+    """Check that the directory for a scenario holds no run. **Raises** UsageError."""
+    if is_run_directory(root):
+        raise UsageError(
+            f"There is already a run in {root}, and a scenario cannot resume it; start a new one with --new, which "
+            "renames the old run, or choose another --dir."
         )
-        return _add_script_tests(result) if has_capability(task, ProcessTask) else result
+
+
+def _build_result(
+    request: RunRequest, engine: SimulationEngine, deps: EngineDeps, recorder: Recorder, probes: Sequence[Probe]
+) -> RunResult:
+    earlier_tests = {} if request.root is None else load_tests(request.root)
+    result = RunResult(
+        state=engine.state,
+        blocks=tuple(filter(None, map(deps.stores.blocks.get, range(1, engine.state.height + 1)))),
+        tests=dict(sorted((earlier_tests | engine.collector.tests).items())),
+        directory=request.root,
+        prepared=deps.prepared,
+        stores=deps.stores,
+        reports=recorder.reports,
+        attacks=engine.behaviour.attack_names,
+        shards=deps.shards,
+        speeds=engine.speeds,
+        test_set=deps.shards.test,
+        test_groups=deps.shards.test_groups,
+        splits=deps.shards.splits,
+        probes=probes,
+        best=engine.best,
+        site_nodes=list_sites(deps.prepared, deps.shards),
+        scenario=request.text,
+        virtual_ms=engine.clock.now_ms,
+        network_bytes=dict(sorted(engine.network.bytes.items())) if isinstance(engine, FaultyEngine) else {},
+        undecided_updates=engine.collector.list_undecided(),
+    )
+    return replace(result, deviations=list_deviations(result, request.scenario, engine.adversary.blind_rounds))
 
 
 def _add_script_tests(result: RunResult) -> RunResult:
     return replace(result, script_tests=measure_scripts(result.prepared.task, result.vector, result.test_set))
 
 
-def _record_task(root: Path, prepared: PreparedChain, shards: Shards, *, is_named: bool) -> None:
-    """Write what shows a resumed run that it has the same data and the same task."""
-    record_data(root, prepared.task, shards.splits)
-    if not is_named:
-        record_fingerprint(root, prepared, shards)
-
-
-def _needs_processes(task: Task, shards: Shards) -> bool:
+def _needs_processes(request: RunRequest, shards: Shards) -> bool:
+    task = request.task
+    awake = count_sample(request.settings.params.sync, request.settings.trainers)
+    is_large = request.simulation is not None and request.is_named and awake >= MIN_FOR_PROCESSES
+    if is_large and prefers_many(task, shards.test) and request.settings.device == "cpu":
+        return True
     # Worker processes would get a copy of the whole dataset with each call, and its open files cannot be copied.
     has_dataset = shards.splits is not None and isinstance(shards.splits.train, DatasetExamples)
     return has_capability(task, SerialTask) and task.is_serial and not has_dataset
@@ -252,13 +364,17 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
             tracker.end(chain)
 
 
-def prepare_run(settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None) -> PreparedChain:
+def prepare_run(
+    settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None, simulation: SimulationSpec | None = None
+) -> PreparedChain:
     """Return the federation of a new run, or of the one in ``root``, whose genesis keeps sizes, training and metric.
 
     **Raises** UsageError if anything else differs from the run in ``root``.
     """
     assign_all_nodes(task)
-    prepared = prepare_chain(settings, task, shards=shards)
+    prepared = (
+        prepare_simulation(simulation, task, shards) if simulation else prepare_chain(settings, task, shards=shards)
+    )
     if root is not None and is_run_directory(root):
         first = load_genesis(root)
         params = prepared.genesis.params
@@ -295,6 +411,8 @@ def open_stores(
     prepared: PreparedChain,
     scenario: str | None = None,
     sites: Sequence[SiteNodes] = (),
+    *,
+    keeps_updates: bool = True,
 ) -> Iterator[Stores]:
     """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
 
@@ -306,7 +424,7 @@ def open_stores(
     is_secret = scenario is None and (prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
     if root is None:
         updates_bytes = 4 * prepared.genesis.model.size * settings.trainers * settings.rounds
-        keeps = scenario is None and updates_bytes <= KEPT_BYTES
+        keeps = keeps_updates and updates_bytes <= KEPT_BYTES
         noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
         stores = dataclasses.replace(build_memory_stores(prepared.genesis, keeps_payloads=keeps), noise_key=noise_key)
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
@@ -324,7 +442,7 @@ def open_stores(
                 save_settings(root, settings)
         mark_own(root)
         record_machine(root, describe_machine())
-        if scenario:
+        if scenario is not None:
             write_atomically(root / SCENARIO, [scenario.encode()])
         with open_file_stores(root, prepared.genesis) as stores:
             if scenario is None:

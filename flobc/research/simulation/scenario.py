@@ -14,6 +14,7 @@ from pydantic import Field
 from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, OPTIONS, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
+from flobc.protocol.parameter_fields import PPM
 from flobc.research.attacks.registry import parse_attack, parse_validator_attack
 from flobc.research.simulation.distributions import Constant, Distribution, Nodes, NodeSelection, distribution_of
 
@@ -93,10 +94,18 @@ class NetworkScenario(FileModel):
 
 
 class StragglersScenario(FileModel):
-    """Slow trainers: a ``share`` of the trainers takes ``factor`` times as long for a training as the others."""
+    """Slow trainers: they take ``factor`` times as long for a training as the others.
 
-    share: Annotated[int, parsed(share())]
+    They are a random ``share`` of all, or the ``trainers`` with these numbers or sites.
+    """
+
+    share: Annotated[int | None, parsed(share())] = None
+    trainers: tuple[Annotated[str, parsed(text("a trainer's number or a site's name"))], ...] = ()
     factor: Annotated[float, parsed(number(above=True))]
+
+    def count_trainers(self, total: int) -> int:
+        """Return how many of ``total`` trainers are slow. A share is rounded to the nearest number."""
+        return len(self.trainers) if self.share is None else (total * self.share + PPM // 2) // PPM
 
 
 class SpeedsScenario(FileModel):

@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import dataclasses
+import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.config import yaml_loader
-from flobc.config.attack_notation import choose_attackers
+from flobc.config.attack_notation import validate_counts
 from flobc.config.file_validation import read_model
-from flobc.config.parameters import Given
+from flobc.config.parameters import Given, spell
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import expand_path
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import ParameterError, UsageError
+from flobc.learning.task_api.calls import assign_all_nodes
 from flobc.learning.task_api.task import Task
-from flobc.preparation.resolve import resolve
+from flobc.preparation.data_shards import Shards
+from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
+from flobc.preparation.resolve import fit_to_model, resolve
 from flobc.protocol.parameter_fields import PPM
-from flobc.research.attacks.registry import build_attacks, parse_validator_attack
+from flobc.research.attacks.registry import parse_validator_attack, read_attacks
 from flobc.research.simulation.network import Node
 from flobc.research.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario, find_key
 from flobc.text.formatting import show_count
@@ -28,9 +34,7 @@ def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: Sourc
     """Check that the values of different keys fit together. **Raises** UsageError that names line and key."""
     _check_run(scenario, settings, source)
     _check_attacks(scenario, settings, source)
-    total = sum(group.share for group in scenario.speeds.stragglers)
-    sentence = f"have shares that add up to {total / PPM:.0%}; lower them to 100% or less."
-    source.require(total <= PPM, "speeds.stragglers", sentence)
+    _check_stragglers(scenario, settings, source)
     _check_nodes(scenario, settings, source)
     _check_events(scenario, settings, source)
 
@@ -48,12 +52,27 @@ def _check_run(scenario: Scenario, settings: ResolvedSettings, source: SourceFil
         source.require(members <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
 
 
+def _check_stragglers(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    groups = scenario.speeds.stragglers
+    trainers = show_count(settings.trainers, "trainer")
+    for index, group in enumerate(groups):
+        path = f"speeds.stragglers.{index}"
+        source.require((group.share is None) == bool(group.trainers), path, "needs either the key share or trainers.")
+        has_effect = not group.share or group.count_trainers(settings.trainers)
+        source.require(has_effect, f"{path}.share", f"rounds to none of {trainers}; raise it.")
+    total = sum(group.share or 0 for group in groups)
+    sentence = f"have shares that add up to {total / PPM:.0%}; lower them to 100% or less."
+    source.require(total <= PPM, "speeds.stragglers", sentence)
+    count = sum(group.count_trainers(settings.trainers) for group in groups)
+    source.require(count <= settings.trainers, "speeds.stragglers", f"are {count} of only {trainers}; give fewer.")
+
+
 def _check_attacks(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     key = "attacks.trainers"
     try:
-        build_attacks(settings)
+        read_attacks(settings)
         key = "attacks.validators"
-        choose_attackers(map(parse_validator_attack, scenario.attacks.validators), settings.validators, "validator")
+        validate_counts(map(parse_validator_attack, scenario.attacks.validators), settings.validators, "validator")
     except UsageError as error:
         raise source.build_error(key, f"cannot be: {error}") from error
 
@@ -128,26 +147,37 @@ def list_nodes(
 
 @dataclass(frozen=True)
 class SimulationSpec:
-    """A checked scenario with the run settings derived from it. ``text`` is the scenario's YAML, if it was loaded."""
+    """A checked scenario with its settings and its task. ``text`` is the scenario's YAML, if it was loaded."""
 
     scenario: Scenario
     settings: ResolvedSettings
+    task: Task = dataclasses.field(compare=False, repr=False)
     text: str = ""
 
 
 def load_simulation(
-    path: Path, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
+    scenario: Path | str | Mapping[str, Any],
+    changes: Given | None = None,
+    data_directory: Path | None = None,
+    task: Task | None = None,
 ) -> SimulationSpec:
-    """Return the simulation that a file describes.
+    """Return the simulation that a file describes, or a dictionary with the same keys.
 
-    ``changes`` override parameters in its section ``run``. ``data_directory`` is used if the scenario names no
+    ``changes`` replace the values of its parameters. ``data_directory`` is used if the scenario names no
     directory for data sets. ``task`` replaces the task that the scenario names.
 
     **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
     """
-    return read_simulation(
-        path.name, load_text(path, "scenario", "`flobc docs simulation`"), changes, data_directory, task
-    )
+    return read_simulation(*load_scenario_text(scenario), changes, data_directory, task)
+
+
+def load_scenario_text(scenario: Path | str | Mapping[str, Any]) -> tuple[str, str]:
+    """Return a scenario's name for messages, and its YAML. **Raises** DataError if the file cannot be read."""
+    if isinstance(scenario, Mapping):
+        # JSON is YAML, so a dictionary gets the same checks and messages as a file.
+        return "scenario", json.dumps(dict(scenario), indent=1, default=spell)
+    path = expand_path(str(scenario))
+    return path.name, load_text(path, "scenario", "`flobc docs simulation`")
 
 
 def read_simulation(
@@ -175,10 +205,29 @@ def check_simulation(
     scenario = read_model(Scenario, source, root)
     given = {**({"data_dir": data_directory} if data_directory else {}), **scenario.given, **(changes or {})}
     try:
-        settings, _ = resolve(given, task, purpose="simulation")
+        settings, task = resolve(given, task, purpose="simulation")
     except ParameterError as error:
         name = error.parameter.partition(".")[0]
+        if name in (changes or {}):  # the mistake is not in the file
+            raise
         key = find_key(name) or f"run.{name}"
         raise source.build_error(key, f"cannot be applied: {error}") from error
+    if "attack" in (changes or {}):
+        sentence = "would be replaced by --attack; give the trainers' attacks in one place."
+        source.require(not scenario.attacks.trainers, "attacks.trainers", sentence)
+        read_attacks(settings)
     check_scenario(scenario, settings, source)
-    return SimulationSpec(scenario, settings)
+    return SimulationSpec(scenario, settings, task)
+
+
+def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | None = None) -> PreparedChain:
+    """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
+    settings = simulation.settings
+    trainers, validators = derive_identities(settings)
+    late = list_joiners(simulation.scenario, settings) if settings.params.admission.mode != "allowlist" else frozenset()
+    members = [key.public_key for index, key in enumerate(trainers) if index not in late]
+    added = list_joiners(simulation.scenario, settings, "validator")
+    first = [key.public_key for index, key in enumerate(validators) if index not in added]
+    assign_all_nodes(task)
+    genesis, initial = build_genesis(settings, task, members, first, find_agreements(settings, task, trainers, shards))
+    return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from flobc.config.attack_notation import find_node
+from flobc.errors import UsageError
 from flobc.node.seeds import Durations, derive_bits
 from flobc.protocol.parameter_fields import PPM
 from flobc.research.simulation.distributions import draw, draw_share
@@ -14,10 +18,10 @@ class Speeds:
     Each trainer has its own mean duration, and its single trainings vary around this mean.
     """
 
-    def __init__(self, scenario: SpeedsScenario, trainers: int, seed: int) -> None:
+    def __init__(self, scenario: SpeedsScenario, trainers: int, seed: int, sites: Sequence[str] = ()) -> None:
         self._scenario = scenario
         self._seed = seed
-        self._factors = _choose_stragglers(scenario, trainers, seed)
+        self._factors = _choose_stragglers(scenario, trainers, seed, sites)
         self.durations = Durations(
             seed,
             score_ms=scenario.scoring,
@@ -36,13 +40,15 @@ class Speeds:
         return max(1, round(self.get_mean_ms(trainer) * (1 + spread)))
 
 
-def _choose_stragglers(scenario: SpeedsScenario, trainers: int, seed: int) -> dict[int, float]:
-    """Return the slowdown factor of each straggler. No trainer is in two groups of stragglers."""
+def _choose_stragglers(scenario: SpeedsScenario, trainers: int, seed: int, sites: Sequence[str]) -> dict[int, float]:
+    """Return the slowdown factor of each straggler. **Raises** UsageError if a name is unknown or repeated."""
     ranked = sorted(range(trainers), key=lambda number: (derive_bits(seed, "straggler", number), number))
     factors: dict[int, float] = {}
-    start = 0
-    for group in scenario.stragglers:
-        stop = min(trainers, start + (trainers * group.share + PPM // 2) // PPM)
-        factors.update(dict.fromkeys(ranked[start:stop], group.factor))
-        start = stop
+    for group in sorted(scenario.stragglers, key=lambda group: not group.trainers):
+        free = [index for index in ranked if index not in factors]
+        named = [find_node(name, trainers, "trainer", sites) for name in group.trainers]
+        for index in named or free[: group.count_trainers(trainers)]:
+            if index in factors:
+                raise UsageError(f"speeds.stragglers names trainer {index} twice, but it has one speed; name it once.")
+            factors[index] = group.factor
     return factors

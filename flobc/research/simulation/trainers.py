@@ -9,17 +9,18 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from flobc.learning.task_api.calls import prefers_many
-from flobc.learning.task_api.task import Examples, TrainSettings
-from flobc.node.batched_training import Finish, TrainingEngine, train_jointly
+from flobc.learning.task_api.task import Examples, TrainSettings, Vector
+from flobc.node.batched_training import Finish, train_jointly
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.local_update import Training
-from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTrainer
+from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Announcement, Join, UpdateHeader, decode_record
+from flobc.research.simulation.attacker_knowledge import Adversary, WaitingAttacker
 from flobc.research.simulation.clock_skew import NodeClock
 from flobc.research.simulation.stragglers import Speeds
 
@@ -65,19 +66,10 @@ class TrainingPool:
 
     Which trainings are computed together depends only on virtual time. So the result is the same with any number of
     threads. Models that do not profit from joint training are trained separately on all threads. With a real-time
-    clock, each training starts at once. All methods run on the simulation's loop. ``training`` trains instead of
-    ``engine``.
+    clock, each training starts at once. All methods run on the simulation's loop.
     """
 
-    def __init__(
-        self,
-        engine: LearningEngine,
-        clock: Scheduler,
-        *,
-        is_virtual: bool = True,
-        training: TrainingEngine | None = None,
-    ) -> None:
-        self._training = training or engine
+    def __init__(self, engine: LearningEngine, clock: Scheduler, *, is_virtual: bool = True) -> None:
         self._is_virtual = is_virtual
         self._engine = engine
         self._clock = clock
@@ -146,7 +138,7 @@ class TrainingPool:
 
         self._clock.submit(
             "train",
-            lambda: train_jointly(self._training, trainings, finishes),
+            lambda: train_jointly(self._engine, trainings, finishes),
             first_ms - self._clock.now_ms,
             hand_out,
         )
@@ -161,19 +153,20 @@ def _give(item: _Waiting, result: Any) -> None:
 class Trainers:
     """All trainers. Only awake trainers have a node. For every trainer, the last header that it signed is kept.
 
-    ``publish`` is called with a trainer's number and payload. ``ask_to_join`` is called with a trainer's number and its
-    request to join. ``build_join`` is called with a trainer's number. It returns the request to join, or None if the
-    trainer is in the genesis. ``announce`` is called with a trainer's number and its announcement.
+    The functions get a trainer's number first. ``publish`` also gets a payload, and for how many milliseconds it has
+    waited. ``on_abandoned`` gets the base of a training that took too long, ``ask_to_join`` a request to join, and
+    ``announce`` an announcement. ``build_join`` returns the request to join, or None if the trainer is in the genesis.
     """
 
     learning: TrainerContext
     identities: Sequence[Identity]
     shards: Sequence[Examples]
-    wrap: WrapTrainer
+    adversary: Adversary
     clock: Scheduler
     speeds: Speeds
     pool: TrainingPool
-    publish: Callable[[int, Payload], None]
+    publish: Callable[[int, Payload, int], None]
+    on_abandoned: Callable[[int, int], None]
     ask_to_join: Callable[[int, bytes], None]
     announce: Callable[[int, Announcement], None]
     build_join: Callable[[int], Join | None]
@@ -235,7 +228,7 @@ class Trainers:
     def send(self, index: int, payload: Payload) -> None:
         """Publish a signed payload and remember its header."""
         self._note(index, payload.header)
-        self.publish(index, payload)
+        self.publish(index, payload, self._awake[index].waited_ms)
 
     def _note(self, index: int, header: UpdateHeader) -> None:
         last = self._signed.get(index)
@@ -250,6 +243,7 @@ class _Awake(Follower):
         self.state = state
         self.clock = NodeClock(trainers.clock, lambda: None)
         self.trainings = 0
+        self.waited_ms = 0
         self.is_leaving = False
         self._trainers = trainers
         self._index = index
@@ -261,8 +255,9 @@ class _Awake(Follower):
         trainers.starts[index] += 1
         send = functools.partial(trainers.send, index)
         self.node = TrainerNode(
-            environment, trainers.learning, trainers.wrap(member, trainers.learning), send, joint=self.train
+            environment, trainers.learning, trainers.adversary.wrap(member, trainers.learning), send, joint=self.train
         )
+        self.node.on_abandoned = functools.partial(trainers.on_abandoned, index)
 
     def publish(self, record: bytes) -> bool:
         """Send a Join or an announcement. Return False, because this does not change the trainer's state yet."""
@@ -285,4 +280,35 @@ class _Awake(Follower):
                 self._trainers.rest(self._index)
 
         duration_ms = self._trainers.speeds.draw_training_ms(self._index, training.seed)
-        self._trainers.pool.add(training, duration_ms, finish, give, lambda: self.clock.is_running)
+        if self._index in self._trainers.adversary.omniscient:
+            wait = functools.partial(self._wait, training, finish, give)
+            self._trainers.pool.add(training, duration_ms, lambda base, made: (base, made), wait, self._is_running)
+        else:
+            self._trainers.pool.add(training, duration_ms, finish, give, self._is_running)
+
+    def _is_running(self) -> bool:
+        return self.clock.is_running
+
+    def _wait(
+        self,
+        training: Training,
+        finish: Finish[R],
+        give: Callable[[R | None], None],
+        result: tuple[Vector, TrainedUpdate] | None,
+    ) -> None:
+        """Put off the ``finish`` of an omniscient attacker until it knows the honest updates."""
+        if result is None or (vector := result[1].vector) is None:
+            give(None)
+            return
+        base, trained = result
+        trained_ms = self.clock.now_ms
+
+        def send(forged: R) -> None:
+            self.waited_ms = self.clock.now_ms - trained_ms
+            give(forged)
+
+        def forge() -> None:
+            self.clock.submit("forge", lambda: finish(base, trained), 0, send)
+
+        attacker = WaitingAttacker(self._index, training.settings, base, vector, self._is_running, forge)
+        self._trainers.adversary.hold(attacker)

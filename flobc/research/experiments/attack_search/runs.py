@@ -6,29 +6,24 @@ import pickle
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 
 import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.annotations import Annotations
-from flobc.chain.round_observers import Observer
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
-from flobc.errors import FlobcError, UsageError
+from flobc.errors import UsageError
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.host.process_pool import ProcessPool
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.task_api.task import Task
 from flobc.learning.tasks import get_task
 from flobc.preparation.data_shards import Shards, build_shards
-from flobc.preparation.run_sites import list_sites
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.research.simulation.engine import EngineDeps
-from flobc.research.simulation.faulty_engine import FaultyEngine
-from flobc.research.simulation.runner import open_stores
+from flobc.research.simulation.runner import run_trial
 from flobc.research.simulation.scenario_loader import SimulationSpec, read_simulation
-from flobc.research.simulation.simulate import prepare_chain
 
 LAST_ROUNDS = 3
 """A run's result is the mean of this many last models, because a single model varies by about a point."""
@@ -60,6 +55,7 @@ class Outcome:
         accused: How many honest trainers they name.
         stopped: Why the chain stopped before its last round, or no text.
         seconds: How long the run took.
+        deviations: Where the run differs from what its settings suggest.
     """
 
     heights: list[int]
@@ -70,6 +66,7 @@ class Outcome:
     accused: int
     stopped: str
     seconds: float
+    deviations: list[str] = field(default_factory=list)
 
 
 class Simulator:
@@ -103,27 +100,17 @@ class Simulator:
         task = self._loaded = self._loaded or get_task(settings.task)
         if settings.seed not in self._shards:
             self._shards = {settings.seed: build_shards(settings, task)}
-        prepared = prepare_chain(simulation, task)
-        stopped = ""
-        with open_stores(None, settings, prepared, simulation.text) as stores:
-            deps = EngineDeps(prepared, self._shards[settings.seed], stores, Observer(), 1, tests_from=tests_from)
-            engine = FaultyEngine(simulation, deps)
-            try:
-                engine.run(settings.rounds)
-            except UsageError:
-                raise
-            except FlobcError as error:  # stopping the chain is a success for an attacker
-                stopped = str(error)
-            finally:
-                engine.close()
-            blocks = [block for block in map(stores.blocks.get, range(1, engine.state.height + 1)) if block is not None]
-        names = {key.public_key: f"trainer {index}" for index, key in enumerate(prepared.trainers)}
-        attackers = {prepared.trainers[index].public_key for index in engine.attacks}
+        # Stopping the chain is a success for an attacker.
+        result, stopped = run_trial(simulation, task, shards=self._shards[settings.seed], tests_from=tests_from)
+        prepared = result.prepared
+        blocks = result.blocks
+        names = result.names
+        attackers = {prepared.trainers[index].public_key for index in result.attacks}
         shares = sum(item.share for block in blocks for item in block.body.decisions if item.trainer in attackers)
-        sites = list_sites(prepared, self._shards[settings.seed])
+        sites = result.site_nodes
         notices = NoticeWatch(prepared.genesis.params, blocks, sites).list_notices()
         parties = {key for notice in notices for key in notice.parties}
-        tests = dict(sorted(engine.collector.tests.items()))
+        tests = result.tests
         return Outcome(
             heights=list(tests),
             tests=[test.values for test in tests.values()],
@@ -133,6 +120,7 @@ class Simulator:
             accused=len(parties - attackers),
             stopped=stopped,
             seconds=time.monotonic() - started_s,
+            deviations=list(result.deviations),
         )
 
 

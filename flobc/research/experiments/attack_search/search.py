@@ -11,7 +11,6 @@ same call resumes a search, or extends it by more trials.
 from __future__ import annotations
 
 import hashlib
-import json
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -21,7 +20,7 @@ from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
 from flobc.adapters.filesystem.directory_locks import lock_directory
-from flobc.adapters.filesystem.text_files import load_json, load_text
+from flobc.adapters.filesystem.text_files import load_json
 from flobc.config.attack_notation import AttackSpec
 from flobc.config.parameters import PARAMETERS, Given, read_values, spell
 from flobc.config.run_parameters import ResolvedSettings
@@ -52,7 +51,7 @@ from flobc.research.experiments.attack_search.proposals import (
 )
 from flobc.research.experiments.attack_search.runs import Outcome, Run, Simulator, Workers
 from flobc.research.simulation.scenario import find_key
-from flobc.research.simulation.scenario_loader import SimulationSpec, check_simulation
+from flobc.research.simulation.scenario_loader import SimulationSpec, check_simulation, load_scenario_text
 from flobc.text.formatting import show_count
 from flobc.version import __version__
 
@@ -120,7 +119,7 @@ def search_attacks(
     """Search the attack options for the one that harms a chain most, and write a report.
 
     Args:
-        scenario: The chain, as for ``simulate``, but without attacks. Default: an empty scenario.
+        scenario: The chain, as for ``run``, but without attacks. Default: an empty scenario.
         out: The directory of the report. A search that is there is resumed.
         task: A name or an object, as for ``run``. It replaces the task that the scenario names.
         attackers: The share of the trainers that attack, such as ``0.3`` or ``"30%"``.
@@ -162,16 +161,9 @@ def search_attacks(
 
 def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, task: Task | None) -> SimulationSpec:
     """Return a scenario whose text includes the ``given`` parameters. **Raises** UsageError, also if it has attacks."""
-    name = "scenario"
     if scenario is None:
         resolve(given, task, purpose="simulation")  # its messages name options instead of a scenario's lines
-    if scenario is None or isinstance(scenario, Mapping):
-        text = json.dumps(dict(scenario or {}), indent=1, default=spell)
-    else:
-        path = expand_path(str(scenario))
-        name = path.name
-        text = load_text(path, "scenario", "`flobc docs simulation`")
-    source, root = parse_document(name, text)
+    source, root = parse_document(*load_scenario_text({} if scenario is None else scenario))
     sections: dict[str, dict[str, str]] = {}
     for parameter, value in given.items():
         key = find_key(parameter)
@@ -183,7 +175,7 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
     simulation = check_simulation(source, root, task=task)
     attacks = simulation.scenario.attacks
     source.require(not (attacks.trainers or attacks.validators), "attacks", "are chosen by the search; leave them out.")
-    return SimulationSpec(simulation.scenario, simulation.settings, write_node(root))
+    return SimulationSpec(simulation.scenario, simulation.settings, simulation.task, write_node(root))
 
 
 def run_search(
@@ -217,7 +209,7 @@ def run_search(
         attack=worst.found.run.attack,
         validator_attack=worst.found.run.validator_attack,
         noticed=worst.noticed,
-        command=shlex.join(["flobc", "simulate", str(directory / WORST)]),
+        command=shlex.join(["flobc", "run", "--scenario", str(directory / WORST)]),
         trials=[each.to_row() for each in trials],
         confirmations=[each.to_row() for finding in findings for each in finding.repeated],
     )

@@ -5,13 +5,13 @@ import json
 from pathlib import Path
 
 import pytest
+from flobc.research.simulation.result_tables import save_results
 
 from flobc import run
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.errors import FlobcError
 from flobc.node.payload_transfer import is_genuine
-from flobc.research.simulation.result_tables import save_results
 from tests.support.simulations import TINY, simulate_text
 from tests.support.small_chain import build_task
 

@@ -1,0 +1,88 @@
+"""Refuse an experiment that cannot run as asked, and say where a finished one differs from its settings (ADR 90)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from flobc.config.attack_notation import split_share
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.errors import ParameterError
+from flobc.node.round_results import build_rule_spec
+from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
+from flobc.protocol.consensus.trainer_sampling import count_sample
+from flobc.protocol.parameter_fields import PPM
+from flobc.research.simulation.run_result import RunResult
+from flobc.research.simulation.scenario import Scenario
+from flobc.text.formatting import show_count
+
+_UNEXPECTED_ROUNDING = 0.499
+"""Users expect the nearest number of nodes. A tie has none, and floats may miss the half a little."""
+
+
+def validate_rule(settings: ResolvedSettings) -> None:
+    """Check that a round with all its trainers has enough updates for the rule (AGG-26). **Raises** ParameterError."""
+    updates = count_sample(settings.params.sync, settings.trainers)
+    rule = build_rule_spec(settings.params.aggregation, updates)
+    if updates < minimum_updates(rule):
+        raise ParameterError(
+            "aggregator",
+            f"The aggregator {rule.name} needs {minimum_updates(rule)} updates here, but a round has only {updates}, "
+            "so blocks would take a clipped mean instead; let more trainers take part, or change --aggregator.",
+        )
+
+
+def list_deviations(result: RunResult, scenario: Scenario, blind_rounds: Collection[int]) -> list[str]:
+    """Return ``RunResult.deviations``. In ``blind_rounds``, omniscient attackers found no honest update."""
+    sentences = [
+        *_describe_shares(result.prepared.settings, scenario),
+        *_describe_rule(result),
+        *_describe_late(result),
+    ]
+    if blind_rounds:
+        sentences.append(
+            f"In {show_count(len(blind_rounds), 'round')}, no honest update came before those of the attackers, so "
+            "they took their own true updates for the honest ones."
+        )
+    return sentences
+
+
+def _describe_shares(settings: ResolvedSettings, scenario: Scenario) -> Iterator[str]:
+    attacks = [(text, settings.trainers, "trainer") for text in settings.attacks]
+    attacks += [(text, settings.validators, "validator") for text in scenario.attacks.validators]
+    for text, nodes, role in attacks:
+        spec = split_share(text)
+        count = spec.count_attackers(nodes)
+        if not spec.names and abs(count - spec.fraction * nodes) > _UNEXPECTED_ROUNDING:
+            yield f"The share of {text} was rounded to {count} of {show_count(nodes, role)}, or {count / nodes:.0%}."
+
+
+def _describe_rule(result: RunResult) -> Iterator[str]:
+    settings = result.prepared.settings
+    params = settings.params.aggregation
+    if replaced := sum(block.header.rule == CLIPPED_MEAN for block in result.blocks):
+        yield (
+            f"{replaced} of {show_count(len(result.blocks), 'block')} had too few updates for the aggregator, and took "
+            "a clipped mean instead; --min-updates makes rounds wait for more."
+        )
+    updates = count_sample(settings.params.sync, settings.trainers)
+    assumed = build_rule_spec(params, updates).byzantine
+    if get_traits(params.rule).selects and params.byzantine_ppm * updates / PPM - assumed > _UNEXPECTED_ROUNDING:
+        yield f"{params.rule} rounds its share byzantine down, so it assumed {assumed} of {updates} updates to be bad."
+    if params.rule == "centered_clipping":
+        yield (
+            "centered_clipping starts from zero in each round, and clips to the median distance. The published rule, "
+            "with a memory and a fixed radius, is a plug-in (`flobc docs plugins`)."
+        )
+
+
+def _describe_late(result: RunResult) -> Iterator[str]:
+    late = [update.trainer for update in result.undecided_updates if update.is_late]
+    if late:
+        decided = {decision.trainer for block in result.blocks for decision in block.body.decisions}
+        never = sum(result.prepared.trainers[index].public_key not in decided for index in set(late))
+        lost = f", and {show_count(never, 'trainer')} never counted" if never else ""
+        option = "--round-timeout" if result.state.params.sync.scheme == "bsp" else "--max-staleness"
+        yield (
+            f"{show_count(len(late), 'update')} of {show_count(len(set(late)), 'trainer')} came too late for any "
+            f"block{lost}; a higher {option} gives them more time."
+        )
