@@ -1,4 +1,4 @@
-"""Time ``flobc simulate`` with 1,000 virtual trainers and 20 rounds. With ``--json``, print one JSON object.
+"""Time ``flobc run --scenario`` with 1,000 virtual trainers and 20 rounds. With ``--json``, print one JSON object.
 
 Every update is trained, encoded, signed, scored by four validators, certified in a block and written to disk.
 ``peers/flower_training.py`` measures the same clients in Flower's Ray simulation, which only trains and averages.
@@ -14,12 +14,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from flobc.research.simulation.simulate import run_simulation
-
 from bench.support.virtual_trainers import BATCH_SIZE, EPOCHS, PARTITION, ROUNDS, TASK, TRAINERS
+from flobc import run
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collection
-from flobc.research.simulation.scenario_loader import read_simulation
 
 VALIDATORS = 4
 
@@ -36,23 +34,24 @@ class Rounds(Observer):
 
 def measure(trainers: int, rounds: int, workers: int) -> dict[str, float]:
     """Simulate once. Return its time, memory and accuracy."""
-    text = (
-        f"run: {{task: '{TASK}', trainers: {trainers}, validators: {VALIDATORS}, rounds: {rounds}, sync: bsp}}\n"
-        f"training: {{batch_size: {BATCH_SIZE}, epochs: {EPOCHS}}}\ndata: {{partition: '{PARTITION}'}}"
-    )
+    scenario = {
+        "run": {"task": TASK, "trainers": trainers, "validators": VALIDATORS, "rounds": rounds, "sync": "bsp"},
+        "training": {"batch_size": BATCH_SIZE, "epochs": EPOCHS},
+        "data": {"partition": PARTITION},
+    }
     start_s = time.monotonic()
     start_cpu_s = time.process_time()
     observer = Rounds()
     with reduced_garbage_collection(), tempfile.TemporaryDirectory() as folder:
-        simulation = read_simulation("bench", text)
-        result = run_simulation(simulation, directory=Path(folder), observer=observer, workers=workers)
+        result = run(scenario=scenario, directory=Path(folder), observer=observer, workers=workers)
+        result.verify(full=False)
     return {
         "simulation_s": time.monotonic() - start_s,
         "round_s": statistics.median(observer.seconds),
         "round_s_min": min(observer.seconds),
         "cpu_s": time.process_time() - start_cpu_s,
         "peak_bytes": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
-        "test_accuracy": result.results.test_accuracy or 0.0,
+        "test_accuracy": result.test_accuracy or 0.0,
     }
 
 

@@ -69,7 +69,7 @@ def validate_no_simulation(root: Path) -> None:
     if (root / SCENARIO).exists():
         raise UsageError(
             f"The run in {root} is a simulation and cannot be continued, because its network, faults and lying "
-            "validators are not part of the chain. Repeat it with flobc simulate, or choose another --dir."
+            "validators are not part of the chain. Repeat it with flobc run --scenario, or choose another --dir."
         )
 
 

@@ -49,7 +49,7 @@ class Retention:
     If ``payloads`` is set, the payloads of updates that no validator needs any more are deleted from this store. If it
     is None, all payloads are kept, so that models can be recomputed later. The steps of the newest ``kept_steps``
     blocks stay, for ledgers that are behind; None keeps all. The model of ``best_height`` stays too. If trainers
-    read the same store, set ``serves_trainers``: the models from which they may still train then stay under any scoring.
+    read the same store, set ``serves_trainers``: their possible bases then stay under any scoring.
     """
 
     def __init__(

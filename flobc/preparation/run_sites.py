@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 from flobc.chain.annotations import SiteNodes
+from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.preparation.data_shards import LazyShards, Shards
 from flobc.preparation.genesis_builder import PreparedChain
 
 
-def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]:
-    """Return the run's sites, named by their groups or else like their trainers.
+def name_sites(settings: ResolvedSettings, shards: Shards) -> list[str]:
+    """Return each trainer's site, named by its groups or else like the trainer; nothing if the run has no sites.
 
     A run has sites if each trainer has its own validator, or exactly one group.
     """
-    trained, validated = (
-        part.groups if isinstance(part, LazyShards) else [] for part in (shards.trainers, shards.validators)
-    )
+    trained = shards.trainers.groups if isinstance(shards.trainers, LazyShards) else []
+    names = [",".join(groups) for groups in trained]
+    if settings.validator_partition == BY_SITE:
+        return names or [f"trainer {index}" for index in range(settings.trainers)]
+    return [] if any(len(groups) > 1 for groups in trained) else names
+
+
+def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]:
+    """Return the sites of ``name_sites`` with their keys."""
+    validated = shards.validators.groups if isinstance(shards.validators, LazyShards) else []
     trainers = [identity.public_key for identity in prepared.trainers]
     validators = [identity.public_key for identity in prepared.validators]
-    names = [",".join(groups) for groups in trained]
+    names = name_sites(prepared.settings, shards)
     if prepared.settings.validator_partition == BY_SITE:
-        names = names or [f"trainer {index}" for index in range(len(trainers))]
         return tuple(map(SiteNodes, names, trainers, validators))
-    if any(len(groups) > 1 for groups in trained):
-        return ()
     # Groups are dealt by size, so validator i need not have the group of trainer i.
     by_name = {",".join(groups): validators[index] for index, groups in enumerate(validated)}
     return tuple(SiteNodes(name, trainers[index], by_name.get(name)) for index, name in enumerate(names))

@@ -80,6 +80,7 @@ class SyncParams:
         "number of rounds that a trainer may miss and still be active; rounds wait for it only while it runs",
         minimum=1,
         maximum=_MAX_COUNT,
+        is_rare=True,
     )
     late_at_full_weight: bool = declare(
         False, "give late updates their full weight, as the published prototype does", is_rare=True

@@ -376,6 +376,9 @@ class ChainMetrics:
             return
         if step.closed is not None:
             self._end_stage("collect" if before.scoring is None else "score")
+            dropped = before.core.pending.keys() - after.core.pending.keys() - set(closed.body.updates)
+            if dropped and self.live:
+                self._meter.add("flobc_updates_late_total", len(dropped), reason="lacked_votes")
         elif closed.locked is not None and before.closed is not None and before.closed.locked is None:
             self._end_stage("aggregate")
             for key, proposal in closed.readys.items():

@@ -18,12 +18,11 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from flobc.research.simulation.simulate import run_simulation
 
+import flobc
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.research.simulation.scenario_loader import read_simulation
 
 FOLDER = Path(__file__).parent
 TASK = "synthetic:examples=600,features=2,classes=3"
@@ -40,13 +39,13 @@ def is_current(path: Path) -> bool:
 
 def make_chain(scenario: dict[str, Any], path: Path) -> str:
     """Simulate a scenario, export its chain with the secrets of its updates, and return its head."""
-    text = yaml.safe_dump(scenario | {"run": {"task": TASK, "encryption": False, **scenario["run"]}})
+    complete = scenario | {"run": {"task": TASK, "encryption": False, **scenario["run"]}}
     with tempfile.TemporaryDirectory() as scratch:
         run = Path(scratch) / "run"
-        result = run_simulation(read_simulation(path.name, text), directory=run, workers=1)
+        result = flobc.run(scenario=complete, directory=run, workers=1)
         with closing(open_chain(run)) as reader:
             export_chain(reader, path, readable=reader.genesis.params.payloads == "encrypted", force=True)
-    return result.verified.head.hex()
+    return result.verify(full=False).head.hex()
 
 
 def main(names: Sequence[str], folder: Path = FOLDER) -> None:

@@ -23,8 +23,6 @@ from examples.numpy_task import task
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.host.process_memory import keep_freed_memory
-from flobc.research.simulation.scenario_loader import read_simulation
-from flobc.research.simulation.simulate import run_simulation
 from pathlib import Path
 
 during = set()
@@ -32,7 +30,7 @@ train = type(task).train
 type(task).train = lambda *arguments: during.add(read_collector()) or train(*arguments)
 
 flobc.run(task=task, trainers=2, validators=1, rounds=1, directory=sys.argv[1])
-run_simulation(read_simulation("s", 'run: {task: "examples.numpy_task:task", trainers: 2, validators: 1, rounds: 1}'))
+run(scenario={}, task="examples.numpy_task:task", trainers=2, validators=1, rounds=1)
 verify_chain(open_chain(Path(sys.argv[1])), full=True, progress=lambda *_: during.add(read_collector()))
 assert during == {before} == {read_collector()}, during
 assert not mallopt_lookups

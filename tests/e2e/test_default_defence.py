@@ -47,7 +47,7 @@ def test_a_false_claim_that_a_validator_praises_does_not_stop_learning() -> None
             "run": {"trainers": 6, "validators": 4, "rounds": 6},
             "attacks": {"trainers": [f"{attack}@0.17"], "validators": ["inflation@0.25"]},
         }
-        return flobc.simulate(scenario, task=OverlappingClouds(), workers=1).test_accuracy
+        return flobc.run(scenario=scenario, task=OverlappingClouds(), workers=1).test_accuracy
 
     assert measure("ipm:epsilon=0.4,claim=30") > measure("absent") - 0.03
 

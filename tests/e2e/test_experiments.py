@@ -58,7 +58,7 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     # what a file says it did, anybody can do again
     record = json.loads(next(iter(read_trials(output).values())))
     (tmp_path / "trial.yaml").write_text(record["scenario"])
-    assert main(["simulate", str(tmp_path / "trial.yaml"), "--quiet", "--json"]) == 0
+    assert main(["run", "--scenario", str(tmp_path / "trial.yaml"), "--quiet", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["head"] == record["head"]
 
 
@@ -160,7 +160,7 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
         "attacks: {trainers: [nan@0.25]}\n"
     )
     chain, export = tmp_path / "chain", tmp_path / "chain.zip"
-    assert main(["simulate", str(simulation), "--dir", str(chain), "--quiet"]) == 0
+    assert main(["run", "--scenario", str(simulation), "--dir", str(chain), "--quiet"]) == 0
     assert main(["chain", "export", str(chain), "--out", str(export), "--quiet"]) == 0
     capsys.readouterr()
     results = json.loads((chain / "results.json").read_text())

@@ -210,7 +210,7 @@ def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: 
         f"speeds: {{training: 1s, scoring: 200ms}}\nchurn: {{events: [{events}]}}",
         directory=tmp_path,
     )
-    times = [0, *(row.virtual_ms for row in actual.results.rounds)]
+    times = [0, *(row.virtual_ms for row in actual.reports.values())]
     assert np.count_nonzero(np.diff(times) > 4_000) == 1
     assert LAST_VALIDATOR in actual.state.head.body.passes[0].measurements
     assert actual.state.core.absent == ()

@@ -65,7 +65,7 @@ def test_nobody_can_compute_the_noise_of_a_run():
     first, again = (run(**OPTIONS, seed=1).state.head.header.model for _ in range(2))
     assert first != again
     text = "run: {task: 'digits:softmax', trainers: 3, validators: 1, rounds: 2, dp_epsilon: 8, seed: %s}"
-    simulated = [simulate_text(text % seed, task=None).results.head for seed in (1, 1, 2)]
+    simulated = [simulate_text(text % seed, task=None).state.head_digest.hex() for seed in (1, 1, 2)]
     assert simulated[0] == simulated[1] != simulated[2]
 
 

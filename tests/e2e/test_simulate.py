@@ -1,4 +1,4 @@
-"""``flobc simulate`` from the command line: same seed, same bytes; what it leaves is a run like any other."""
+"""``flobc run --scenario`` from the command line: same seed, same bytes; what it leaves is a run like any other."""
 
 import json
 import signal
@@ -29,7 +29,7 @@ def write_simulation(folder: Path, text: str = SIMULATION) -> str:
 
 
 def simulate(*arguments: str) -> int:
-    return main(["simulate", *arguments, "--quiet"])
+    return main(["run", "--scenario", *arguments, "--quiet"])
 
 
 @pytest.mark.slow
@@ -37,12 +37,13 @@ def test_same_seed_same_bytes_on_one_and_two_threads(tmp_path: Path, capsys: pyt
     """Rounding depends on what is computed in one pass, so the passes must not depend on threads."""
     simulation, actual = write_simulation(tmp_path), []
     for number, workers in enumerate(("1", "2", "2")):
-        assert simulate(simulation, "--workers", workers, "--out", str(tmp_path / f"{number}"), "--json") == 0
-        files = [path.read_bytes() for path in sorted((tmp_path / f"{number}").iterdir())]
-        assert len(files) == 3
+        assert simulate(simulation, "--workers", workers, "--dir", str(tmp_path / f"{number}"), "--json") == 0
+        files = [
+            (tmp_path / f"{number}" / name).read_bytes() for name in ("results.json", "results.csv", "trainers.csv")
+        ]
         actual.append((json.loads(capsys.readouterr().out)["head"], *files))
     assert actual[0] == actual[1] == actual[2]
-    assert simulate(simulation, "--seed", "1", "--json") == 0
+    assert simulate(simulation, "--seed", "1", "--dir", str(tmp_path / "other"), "--json") == 0
     assert json.loads(capsys.readouterr().out)["head"] != actual[0][0]
 
 
@@ -72,7 +73,7 @@ def test_what_it_keeps_is_a_run_like_any_other(tmp_path: Path, capsys: pytest.Ca
 
 def test_a_mistake_is_one_sentence_and_leaves_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     simulation = write_simulation(tmp_path, "run:\n  rouns: 3\n")
-    assert main(["simulate", simulation, "--dir", str(tmp_path / "chain")]) == 2
+    assert main(["run", "--scenario", simulation, "--dir", str(tmp_path / "chain")]) == 2
     error = capsys.readouterr().err
     assert error.startswith("flobc: simulation.yaml:2: run.rouns is not a known key; did you mean 'rounds'?")
     assert error.count("\n") == 1
@@ -81,7 +82,7 @@ def test_a_mistake_is_one_sentence_and_leaves_nothing(tmp_path: Path, capsys: py
 
 def test_too_little_data_is_said_before_anything_begins(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     simulation = write_simulation(tmp_path, "run: {task: 'digits:softmax', trainers: 5000, rounds: 1}")
-    assert main(["simulate", simulation, "--dir", str(tmp_path / "chain")]) == 2
+    assert main(["run", "--scenario", simulation, "--dir", str(tmp_path / "chain")]) == 2
     assert "5000 parties" in capsys.readouterr().err
     assert not (tmp_path / "chain").exists()
 
@@ -89,7 +90,7 @@ def test_too_little_data_is_said_before_anything_begins(tmp_path: Path, capsys: 
 @pytest.mark.slow
 def test_an_interrupt_leaves_what_is_there(tmp_path: Path) -> None:
     simulation, root = write_simulation(tmp_path, SIMULATION.replace("rounds: 2", "rounds: 100000")), tmp_path / "chain"
-    command = [sys.executable, "-m", "flobc.cli.main", "simulate", simulation, "--dir", str(root)]
+    command = [sys.executable, "-m", "flobc.cli.main", "run", "--scenario", simulation, "--dir", str(root)]
     process = subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     try:
         while process.poll() is None and not list((root / "blocks").glob("*.block")):

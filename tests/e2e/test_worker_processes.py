@@ -13,19 +13,18 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-import flobc.research.simulation.simulate as simulation
 import numpy as np
 import pytest
-from flobc.research.simulation.simulate import run_simulation
 
+import flobc.research.simulation.runner as simulation
 from flobc import run
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task_api.task import DataSource, Examples
 from flobc.learning.tasks import get_task
 from flobc.node.validator_jobs import LocalScorer
-from flobc.research.simulation.scenario_loader import read_simulation
 from flobc.research.simulation.task_workers import TaskInProcesses
 from tests.support.settings import make_settings, run_exactly
+from tests.support.simulations import simulate_text
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -137,14 +136,14 @@ def test_a_simulation_is_the_same_with_and_without_processes(
     sync: str, codec: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = SIMULATION.format(task=SPEC, sync=sync, codec=codec)
-    alone = run_simulation(read_simulation("simulation", text), workers=1)
+    alone = simulate_text(text, task=None, workers=1)
     monkeypatch.setattr(simulation, "MIN_FOR_PROCESSES", 1)
     used: list[int] = []
     original = TaskInProcesses.train_updates
     monkeypatch.setattr(TaskInProcesses, "train_updates", lambda self, *rest: used.append(1) or original(self, *rest))
-    together = run_simulation(read_simulation("simulation", text), workers=2)
+    together = simulate_text(text, task=None, workers=2)
     assert used
-    assert together.results.head == alone.results.head
+    assert together.state.head_digest.hex() == alone.state.head_digest.hex()
 
 
 def test_a_run_is_the_same_with_and_without_processes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -67,11 +67,11 @@ def play(text: str, workers: int) -> tuple[str, int]:
         actual = simulate_text(text, workers=workers)
     except FlobcError as error:
         raise AssertionError(f"{error}\n{text}") from error
-    assert actual.verified.height == actual.results.height == 3
-    assert actual.verified.complete
+    assert actual.verify(full=False).height == actual.state.height == 3
+    assert actual.verify(full=False).complete
     assert not actual.state.core.evidence
     assert not any(block.body.evidence for block in [actual.state.head])
-    return actual.results.head, actual.results.virtual_ms
+    return actual.state.head_digest.hex(), actual.virtual_ms
 
 
 @settings(max_examples=settings().max_examples // 4, suppress_health_check=[HealthCheck.too_slow])
@@ -127,10 +127,10 @@ def test_chains_go_on_and_verify_while_validators_change(seeds: range) -> None:
             actual = simulate_text(text, workers=1)
         except FlobcError as error:
             raise AssertionError(f"{error}\n{text}") from error
-        assert actual.verified.complete, text
-        assert actual.verified.height >= 14, text
+        assert actual.verify(full=False).complete, text
+        assert actual.verify(full=False).height >= 14, text
         liars = {derive_identity(seed, "validator", 6).public_key} if "equivocating" in text else set()
         assert set(actual.state.core.muted) <= liars, text
-        changes += len(actual.verified.reconfigurations)
+        changes += len(actual.verify(full=False).reconfigurations)
     print(f"{len(seeds)} simulations, {changes} reconfigurations")
     assert changes >= len(seeds)

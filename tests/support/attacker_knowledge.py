@@ -20,6 +20,7 @@ def build_knowledge(honest: int = 7, attackers: int = 3, **changes: object) -> A
     known = AttackerKnowledge(
         honest=updates,
         attackers=attackers,
+        accomplices=range(honest, honest + attackers),
         last_step=last_step,
         base=base,
         first=first,

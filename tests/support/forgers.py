@@ -42,11 +42,11 @@ class ForgedRun(SimulationEngine):
     def _build_validator(self, index: int) -> ValidatorNode:
         return SilentValidator() if index in self.silent else super()._build_validator(index)
 
-    def _publish(self, index: int, payload: Payload) -> None:
+    def _publish(self, index: int, payload: Payload, waited_ms: int = 0) -> None:
         forge = self.forgers.get(index)
         for item in [payload] if forge is None else forge(payload, self):
             self.published.append(item)
-            super()._publish(index, item)
+            super()._publish(index, item, waited_ms)
 
 
 class SilentValidator(ValidatorNode):

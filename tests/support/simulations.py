@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from flobc.research.simulation.simulate import SimulationResult, run_simulation
-
-from examples.numpy_task import task as numpy_task
-from flobc.learning.task_api.task import Task
-from flobc.research.simulation.scenario_loader import read_simulation
+from flobc.research.simulation.run_result import RunResult
+from flobc.research.simulation.runner import run_chain
 
 TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: false}\n"
 
 
-def simulate_text(text: str, *, task: Task = numpy_task, workers: int = 2, **options: Any) -> SimulationResult:
-    """Simulate the simulation that a text describes."""
-    return run_simulation(read_simulation("simulation.yaml", text, task=task), task=task, workers=workers, **options)
+def simulate_text(text: str, *, task: Task | None = numpy_task, workers: int = 2, **options: Any) -> RunResult:
+    """Run the scenario that a text describes, and verify its chain."""
+    simulation = read_simulation("simulation.yaml", text, {"workers": workers}, task=task)
+    result = run_chain(simulation.settings, simulation.task, is_named=task is None, simulation=simulation, **options)
+    result.verify(full=False)
+    return result

@@ -16,7 +16,7 @@ from flobc.learning.task_api.capabilities import CAPABILITIES
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [name for name in flobc.__all__ if name != "__version__"]
-MAIN = ("run", "simulate", "verify", "Task", "TorchTask", "Examples", "Splits", "TrainSettings")
+MAIN = ("run", "verify", "Task", "TorchTask", "Examples", "Splits", "TrainSettings")
 BASES = ("Attack", "OmniscientAttack", "ValidatorAttack", "FalseVotes")
 WITHOUT_ARGUMENTS = (
     *BASES,
@@ -101,7 +101,7 @@ def test_invalid_name() -> None:
         (lambda: flobc.run("digits"), "to name a task"),  # type: ignore[arg-type]
         (lambda: flobc.run(task=5), "task cannot be of the type int"),  # type: ignore[arg-type]
         (lambda: flobc.run(callbacks=None), "callbacks must be a function"),  # type: ignore[arg-type]
-        (lambda: flobc.simulate({}, task="digitz"), "digitz"),
+        (lambda: flobc.run(scenario={}, task="digitz"), "digitz"),
         (lambda: flobc.verify(["a", "b"]), "give several as"),  # type: ignore[arg-type]
     ],
 )

@@ -43,7 +43,7 @@ from flobc.chain.local_system_directory import (
     save_plan,
 )
 from flobc.chain.named_code import mark_own, require_startable
-from flobc.chain.offchain_metadata import save_sites
+from flobc.chain.offchain_metadata import load_sites, save_sites
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import (
     SITE_NODES,
@@ -66,13 +66,13 @@ from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processe
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
-from flobc.preparation.run_sites import list_sites
+from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.attacks.poisoning import OmniscientAttack
-from flobc.research.attacks.registry import build_attacks
+from flobc.research.attacks.registry import build_attacks, read_attacks
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
 from flobc.text.formatting import show_count
 
@@ -102,18 +102,21 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
             "flobc ops genesis --operator KEY."
         )
     validate_admission(settings.params, settings.trainers)
-    attacks = build_attacks(settings)
-    if any(isinstance(attack, OmniscientAttack) for attack in attacks.values()):
+    specs = read_attacks(settings)
+    if any(isinstance(spec.attack, OmniscientAttack) for spec in specs):
         raise UsageError(
             "This attack needs the updates of honest trainers, which a separate trainer cannot read; use it with "
-            "flobc run or flobc simulate."
+            "flobc run."
         )
     is_by_site = settings.partition == "groups" or settings.validator_partition == BY_SITE
     needs_data = (
-        has_capability(task, PartitionedTask) or has_capability(task, ExplainedTask) or (ledgers and is_by_site)
+        has_capability(task, PartitionedTask)
+        or has_capability(task, ExplainedTask)
+        or ((ledgers or specs) and is_by_site)
     )
     shards = build_shards(settings, task) if needs_data else None  # finds mistakes before anything is written
-    for index, attack in attacks.items():
+    sites = () if shards is None else name_sites(settings, shards)
+    for index, attack in build_attacks(settings, sites).items():
         fit_attack(attack, task, lambda: build_shards(settings, task), index)
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
@@ -209,7 +212,8 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
 
 def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> Launch:
     require_startable(root)
-    attackers = name_attackers(settings.attacks, settings.trainers) if role == "trainer" else {}
+    sites = [site.name for site in load_sites(root)] if settings.attacks else []
+    attackers = name_attackers(settings.attacks, settings.trainers, sites) if role == "trainer" else {}
     attacks = any(number // plan.trainers_per_process == index for number in attackers)
     return Launch(
         get_process(root, role, index),

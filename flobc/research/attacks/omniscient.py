@@ -23,8 +23,8 @@ _DISGUISE_SHARE = 1e-4
 class LittleIsEnough(OmniscientAttack):
     """Moves every coordinate by ``z`` standard deviations of the honest updates: mu - z * sigma.
 
-    If ``z`` is 0, the attack uses the largest z with which a defence cannot recognise the forged update. If m of the round's
-    n trainers attack, this z is the normal quantile of (n - m - s) / (n - m) with s = floor(n / 2 + 1) - m.
+    If ``z`` is 0, the attack uses the largest z with which a defence cannot recognise the forged update. If m of
+    the round's n trainers attack, this z is the normal quantile of (n - m - s) / (n - m), s = floor(n / 2 + 1) - m.
     **Source**: Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156), algorithm 3.
     """
 

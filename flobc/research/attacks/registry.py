@@ -63,7 +63,7 @@ _SHIPPED: dict[str, type] = {**ATTACKS, **VALIDATOR_ATTACKS}
 _USAGES = {
     Attack: "trainers, not by validators; give it to --attack, or list it under attacks.trainers of a scenario",
     ValidatorAttack: "validators, not by trainers; list it under attacks.validators of a scenario, and run that with "
-    "flobc simulate (`flobc docs simulation`)",
+    "flobc run --scenario (`flobc docs simulation`)",
 }
 
 

@@ -326,7 +326,18 @@ def _build_part(part_results: PartResults) -> list[str]:
     if stopped and not part_results.part.fixed_time:
         more = [f"- and {len(stopped) - _MAX_FAILURES} more"] if len(stopped) > _MAX_FAILURES else []
         lines += ["", "Chains that did not reach their last round:", "", *stopped[:_MAX_FAILURES], *more]
-    return lines
+    return lines + _build_deviations(part_results)
+
+
+def _build_deviations(part_results: PartResults) -> list[str]:
+    """Return where trials differed from their settings. Each point shows the seed with the most deviations."""
+    lines = []
+    for points in _list_points(part_results):
+        by_seed = {seed: each.record.get("deviations", []) for seed, each in part_results.get_seeds(points).items()}
+        if any(by_seed.values()):
+            seed, sentences = max(by_seed.items(), key=lambda item: len(item[1]))
+            lines.append(f"- {'/'.join(points)}, seed {seed}: {' '.join(sentences)}")
+    return ["", "What the settings do not show:", "", *lines] if lines else []
 
 
 def _show(part_results: PartResults, points: Points, measure: str, seeds: int) -> str:
@@ -356,5 +367,5 @@ def _build_conditions(name: str, summary: ExperimentSummary) -> list[str]:
         *(f"- machine: {machine}" for machine in summary.machines),
         "- `trials.csv` has one line per trial, with the head of its chain. It depends only on scenario, seed, version "
         "and processor family. The command's output directory also contains each trial's record with its scenario, "
-        "which `flobc simulate` accepts (`trials/`), and the means (`report.csv`, `report.json`).",
+        "which `flobc run --scenario` accepts (`trials/`), and the means (`report.csv`, `report.json`).",
     ]

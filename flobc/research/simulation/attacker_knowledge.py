@@ -150,7 +150,7 @@ class Adversary:
     def _would_close(self, state: ChainState) -> bool:
         senders = [payload.header.trainer for payload in self._arrived.values()]
         senders += [self._keys[attacker.index] for attacker in self._waiting]
-        view = replace(state.round_view, decided_trainers=frozenset(senders), decided_updates=len(senders))
+        view = replace(state.round_view, decided_trainers=tuple(sorted(set(senders))), decided_updates=len(senders))
         return decide(state.params.sync, view) is not None
 
     def _release(self, state: ChainState) -> None:

@@ -5,7 +5,7 @@ import json
 import httpx
 import pytest
 
-from flobc import simulate
+import flobc
 from flobc.analysis.absences import compute_attendance
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
@@ -24,7 +24,7 @@ LEAVE = {"at": "3500ms", "what": "leave", "trainers": [0, 1, 2]}
 def run(events, sync="bsp", rounds=7, directory=None, **sections):
     settings = {"task": "examples.numpy_task:task", "trainers": 5, "validators": 1, "sync": sync}
     scenario = {"run": settings, "speeds": {"training": "2s"}, "churn": {"events": events}}
-    return simulate(scenario | sections, rounds=rounds, workers=1, directory=directory)
+    return flobc.run(scenario=scenario | sections, rounds=rounds, workers=1, directory=directory)
 
 
 def list_deadlines(result):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flobc import simulate
+import flobc
 from flobc.analysis.problem_notices import NoticeWatch
 from flobc.chain.annotations import SiteNodes
 from flobc.chain.readers import open_chain
@@ -21,7 +21,12 @@ def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, us
         "scoring": scoring,
         "min_updates": minimum,
     }
-    simulate({"run": run, "attacks": {"trainers": [f"{attack}@25%"]}}, rounds=3, workers=1, directory=tmp_path / "run")
+    flobc.run(
+        scenario={"run": run, "attacks": {"trainers": [f"{attack}@25%"]}},
+        rounds=3,
+        workers=1,
+        directory=tmp_path / "run",
+    )
     reader = open_chain(tmp_path / "run")
     blocks = [reader.block(height) for height in (1, 2, 3)]
     assert sum(item.share > 0 for item in blocks[0].body.decisions) == used

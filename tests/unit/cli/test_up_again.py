@@ -26,7 +26,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run = tmp_path_factory.mktemp("up") / "run"
     settings = {"task": "synthetic:examples=200,features=4", "trainers": 3, "validators": 5, "rounds": 4}
     events = [{"at": "10ms", "what": "remove", "validators": [4]}]
-    flobc.simulate({"run": settings, "churn": {"events": events}}, directory=run, workers=1)
+    flobc.run(scenario={"run": settings, "churn": {"events": events}}, directory=run, workers=1)
     root = build_stopped_system(run, run.with_name("system"))
     shutil.copytree(run / "seals", root / "nodes" / "validator-0" / "seals")
     save_plan(root, replace(PLAN, trainers=2, explorer="127.0.0.1:9"))

@@ -92,7 +92,7 @@ class WaysIn:
     def scenario(self, request: Request, root: Path) -> None:
         file = root.with_suffix(".yaml")
         file.write_text(yaml.safe_dump(write_scenario(request)))
-        self.call("simulate", file, "--dir", root)
+        self.call("run", "--scenario", file, "--dir", root)
 
     def experiment(self, request: Request, root: Path) -> None:
         scenario = write_scenario(request)
@@ -101,7 +101,7 @@ class WaysIn:
         part = {"name": "part", "title": "t", "axes": [axis], "measures": ["final_accuracy"]}
         text = yaml.safe_dump({"title": "t", "question": "q", **seeds, "parts": [part]})
         (trial,) = list_trials("e", read_experiment("e", text).experiment, Overrides())
-        flobc.simulate(yaml.safe_load(trial.text), directory=root)
+        flobc.run(scenario=yaml.safe_load(trial.text), directory=root)
 
     def up(self, request: Request, root: Path) -> None:
         def stop_before_the_servers(*_: object, **__: object) -> None:
@@ -443,7 +443,7 @@ def test_invalid_attack_of_the_other_role(ways: WaysIn, tmp_path: Path) -> None:
         with pytest.raises((UsageError, Refused), match=r"collusion is an attack by validators.*attacks\.validators"):
             way({"attack": "collusion:size=0.5@0.25"}, tmp_path / "chain")
     with pytest.raises(UsageError, match=r"sign_flip is an attack by trainers.*attacks\.trainers"):
-        flobc.simulate({"attacks": {"validators": ["sign_flip@0.25"]}})
+        flobc.run(scenario={"attacks": {"validators": ["sign_flip@0.25"]}})
 
 
 def test_only_a_run_that_began_with_the_codec_auto_resumes_with_it(tmp_path: Path) -> None:

@@ -4,12 +4,12 @@ The prototype is FLoBC, arXiv 2112.11873, with its public code.
 """
 
 import pytest
-from flobc.research.simulation.result_tables import explain_stop
 
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.messages import Fault, compute_update_id
 from flobc.protocol.trust import TRUST_ONE
+from flobc.research.simulation.engine import explain_stop
 from tests.support.dialogue import Chain, build_params, digest, identity
 from tests.support.replica import Replica, run
 

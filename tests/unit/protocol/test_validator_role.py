@@ -98,14 +98,14 @@ def test_a_late_update_is_scored_against_its_own_base(scheme, wanted):
     assert (compute_update_id(late) in decided) == wanted
 
 
-def test_evaluations_of_bases_are_kept_within_bounds():
+def test_old_models_are_kept_only_while_a_trainer_may_use_them():
     """ROUND-4: without a bound on staleness they would never go."""
     chain = Chain(params=build_params("bap", max_staleness=1000))
     replicas = build_simulation(chain)
-    for base in range(rules.MAX_BASES + 3):
-        deliver(replicas, *(chain.update(trainer, base=base) for trainer in range(3)))
+    for base, trainers in enumerate((3, 2, 2, 3)):
+        deliver(replicas, *(chain.update(trainer, base=base) for trainer in range(trainers)))
         assert run(replicas, lambda state, base=base: state.height == base + 1)
-    assert len(replicas[0].role.bases) <= rules.MAX_BASES + 1
+        assert list(replicas[0].state.core.base_models) == [[], [1], [1, 2], []][base]
 
 
 def test_equivocation_costs_a_validator_one_piece_of_evidence_however_often_it_is_repeated():

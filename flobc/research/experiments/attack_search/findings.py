@@ -154,8 +154,12 @@ def _describe_worst(chain: str, finding: Finding) -> list[str]:
         f"- Runs with a notice: {finding.noticed} of {len(finding.repeated)}",
         f"- Runs in which a notice names an attacker: {sum(bool(each.attacked.named) for each in finding.repeated)}",
         f"- Baselines with a notice: {false_alarms}\n",
-        f"`flobc simulate {WORST}` repeats its worst run, which has the seed {run.seed}.\n",
-        *(f"> {sentence}\n" for sentence in (worst.attacked.stopped, *worst.attacked.notices) if sentence),
+        f"`flobc run --scenario {WORST}` repeats its worst run, which has the seed {run.seed}.\n",
+        *(
+            f"> {sentence}\n"
+            for sentence in (worst.attacked.stopped, *worst.attacked.notices, *worst.attacked.deviations)
+            if sentence
+        ),
         "![The worst attack and the baseline](curves.png)\n",
     ]
 

@@ -267,7 +267,7 @@ def test_a_scenario_uses_the_users_policy_scheme_and_dishonest_validator() -> No
         "speeds": {"variation": "0%", "stragglers": [{"share": "25%", "factor": 50}]},
         "attacks": {"validators": ["mine:Grudge"]},
     }
-    state = flobc.simulate(scenario).state
+    state = flobc.run(scenario=scenario).state
     assert state.head.header.closing is Closing.MAJORITY
     assert sorted(entry.trust for entry in state.core.trust.entries.values()) == [250_000] * 3 + [1_000_000]
     assert {item.score for item in state.head.body.decisions} == {-123_000}

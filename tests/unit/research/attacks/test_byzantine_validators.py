@@ -67,7 +67,7 @@ def test_two_seals_are_evidence_and_cost_a_validator_its_votes(tmp_path) -> None
 def test_who_equivocates_forks_nothing(tmp_path) -> None:
     # CHAIN-6
     actual, blocks = simulate_liars(tmp_path, "equivocating")
-    assert actual.verified.height == actual.state.height == len(blocks) == 4
+    assert actual.verify(full=False).height == actual.state.height == len(blocks) == 4
     for block in blocks:
         assert len({seal.header for seal in block.certificate}) == 1
         assert len({seal.validator for seal in block.certificate}) >= get_quorum(4)

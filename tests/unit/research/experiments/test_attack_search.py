@@ -11,7 +11,7 @@ import pytest
 from torch import nn
 
 from examples.numpy_task import SoftmaxRegression, task
-from flobc import Evaluation, TorchTask, TrainSettings, search_attacks, simulate
+from flobc import Evaluation, TorchTask, TrainSettings, run, search_attacks
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
@@ -110,9 +110,9 @@ def test_the_command_reports_a_worst_case_that_can_be_repeated(tmp_path: Path, p
     assert found["lost"] > 30
     assert f"costs {found['lost']:.2f}**" in Path(found["report"]).read_text()
     assert all((tmp_path / "out" / name).stat().st_size for name in ("trials.png", "curves.png"))
-    history = simulate(shlex.split(found["command"])[2], workers=1).history
+    history = run(scenario=shlex.split(found["command"])[3], workers=1).history
     worst = max(own, key=lambda row: float(row["lost"]))
-    assert 100 * fmean(row["test_accuracy"] for row in history[-3:]) == pytest.approx(float(worst["attacked"]))
+    assert 100 * fmean(row["accuracy"] for row in history[-3:]) == pytest.approx(float(worst["attacked"]))
 
 
 @pytest.mark.slow

@@ -59,7 +59,7 @@ def test_one_axis_at_a_time_starts_from_the_first_points() -> None:
 
 
 def test_a_trial_s_text_is_its_whole_simulation() -> None:
-    """What stands in a trial's file is a scenario that ``flobc simulate`` takes."""
+    """What stands in a trial's file is a scenario that ``flobc run --scenario`` takes."""
     trial = next(
         trial
         for trial in list_all(TWO_AXES.replace("VARY", "grid"))

@@ -16,29 +16,31 @@ BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 6
 
 def test_a_quiet_simulation_learns() -> None:
     actual = simulate_text(TINY)
-    rows = actual.results.rounds
+    rows = list(actual.reports.values())
     assert [row.block.height for row in rows] == [1, 2, 3]
     for row in rows:
         assert (row.block.accepted, row.block.rejected, row.awake, row.block.closing) == (4, {}, 4, "complete")
-    assert rows[-1].block.test["accuracy"] == actual.results.test_accuracy > 0.9
+    assert actual.history[-1]["accuracy"] == actual.test_accuracy > 0.9
     assert [row.virtual_ms for row in rows] == sorted({row.virtual_ms for row in rows})
-    assert actual.verified.height == 3
-    assert actual.verified.head.hex() == actual.results.head == rows[-1].block.head
-    assert sum(row.summary.trust_share for row in actual.results.trainers) == pytest.approx(1)
-    assert [row.summary.accepted for row in actual.results.trainers] == [3, 3, 3, 3]
+    assert actual.verify(full=False).height == 3
+    assert actual.verify(full=False).head.hex() == actual.state.head_digest.hex() == rows[-1].block.head
+    assert sum(row["trust_share"] for row in actual.trainers) == pytest.approx(1)
+    assert [row["accepted"] for row in actual.trainers] == [3, 3, 3, 3]
 
 
 @pytest.mark.slow
 def test_one_seed_gives_one_chain_and_another_one_another() -> None:
-    heads = [simulate_text(TINY.replace("rounds", f"seed: {seed}, rounds")).results.head for seed in (1, 1, 2)]
+    heads = [
+        simulate_text(TINY.replace("rounds", f"seed: {seed}, rounds")).state.head_digest.hex() for seed in (1, 1, 2)
+    ]
     assert heads[0] == heads[1] != heads[2]
 
 
 @pytest.mark.slow
 def test_slow_links_and_trainers_cost_virtual_time() -> None:
-    quick = simulate_text(TINY).results.virtual_ms
-    slow_link = simulate_text(TINY + "network: {trainers: {latency: 1s}}").results.virtual_ms
-    slow_work = simulate_text(TINY + "speeds: {training: 3s, variation: 0%}").results.virtual_ms
+    quick = simulate_text(TINY).virtual_ms
+    slow_link = simulate_text(TINY + "network: {trainers: {latency: 1s}}").virtual_ms
+    slow_work = simulate_text(TINY + "speeds: {training: 3s, variation: 0%}").virtual_ms
     assert slow_link > quick + 3 * 2 * 800
     assert slow_work > quick + 3 * 1_500
 
@@ -48,18 +50,16 @@ def test_bsp_waits_for_stragglers_and_bap_does_not() -> None:
     straggling = "speeds: {stragglers: [{share: 20%, factor: 10}]}"
     bsp = simulate_text(BAP.replace("sync: bap, majority_ratio: 60%, round_timeout: 5s", "sync: bsp") + straggling)
     bap = simulate_text(BAP + straggling)
-    assert bap.results.virtual_ms < bsp.results.virtual_ms / 2
-    assert max(row.block.max_staleness for row in bap.results.rounds) > 0
-    assert min(row.training_ms for row in bap.results.trainers) * 9 < max(
-        row.training_ms for row in bap.results.trainers
-    )
+    assert bap.virtual_ms < bsp.virtual_ms / 2
+    assert max(row.block.max_staleness for row in bap.reports.values()) > 0
+    assert min(row["training_ms"] for row in bap.trainers) * 9 < max(row["training_ms"] for row in bap.trainers)
 
 
 def test_a_crashed_trainer_is_missing_until_it_returns() -> None:
     events = "{at: 1500ms, what: crash, trainers: [0]}, {at: 12s, what: return, trainers: [0]}"
     rows = simulate_text(
         TINY.replace("rounds: 3", "rounds: 8, round_timeout: 3s") + f"churn: {{events: [{events}]}}"
-    ).results.rounds
+    ).reports.values()
     accepted = [row.block.accepted for row in rows]
     assert accepted[0] == 4
     assert 3 in accepted
@@ -72,10 +72,10 @@ def test_a_trainer_that_joins_an_open_chain_is_admitted_on_probation() -> None:
         TINY.replace("rounds: 3", "rounds: 6, round_timeout: 3s, admission: open")
         + "churn: {events: [{at: 1500ms, what: join, trainers: [3]}]}"
     )
-    late = actual.results.trainers[3]
-    assert late.summary.key not in actual.state.genesis.trainers
-    assert late.summary.accepted >= 2
-    assert late.summary.trust_share < min(row.summary.trust_share for row in actual.results.trainers[:3])
+    late = actual.trainers[3]
+    assert bytes.fromhex(late["key"]) not in actual.state.genesis.trainers
+    assert late["accepted"] >= 2
+    assert late["trust_share"] < min(row["trust_share"] for row in actual.trainers[:3])
 
 
 def test_a_chain_outlives_a_validator_that_crashes_and_catches_up() -> None:
@@ -83,23 +83,23 @@ def test_a_chain_outlives_a_validator_that_crashes_and_catches_up() -> None:
     actual = simulate_text(TINY.replace("rounds: 3", "rounds: 8") + f"churn: {{events: [{events}]}}")
     first = actual.state.genesis.validators
     sealed = {seal.validator for seal in actual.state.head.certificate}
-    assert actual.results.height == 8
+    assert actual.state.height == 8
     assert sealed <= set(first)
 
 
 def test_nodes_that_crash_again_and_again_stop_nothing() -> None:
     rates = "{trainers: 50%, crash_every: 2s, back_after: 500ms}, {validators: [1], crash_every: 3s, back_after: 1s}"
-    assert simulate_text(BAP + f"churn: {{rates: [{rates}]}}").results.height == 6
+    assert simulate_text(BAP + f"churn: {{rates: [{rates}]}}").state.height == 6
 
 
 def test_a_partition_holds_its_nodes_back_and_nobody_else() -> None:
     cut = "partitions: [{from: 1s, to: 8s, trainers: [0, 1], validators: [3]}]"
     actual = simulate_text(BAP.replace("rounds: 6", "rounds: 9") + cut)
-    rows = actual.results.rounds
+    rows = list(actual.reports.values())
     during = [row for row in rows if 2_000 < row.virtual_ms < 8_000]
     assert during
     assert all(row.block.accepted <= 4 for row in during)
-    assert all(actual.results.trainers[index].summary.accepted for index in (0, 1))
+    assert all(actual.trainers[index]["accepted"] for index in (0, 1))
 
 
 def test_without_a_quorum_the_chain_stops_and_says_so() -> None:
@@ -111,19 +111,19 @@ def test_without_a_quorum_the_chain_stops_and_says_so() -> None:
 def test_one_dishonest_validator_of_four_changes_no_outcome() -> None:
     for attack in ("silent", "random"):
         actual = simulate_text(TINY + f"attacks: {{validators: [{attack}@0.25]}}")
-        assert [row.block.accepted for row in actual.results.rounds] == [4, 4, 4]
+        assert [row.block.accepted for row in actual.reports.values()] == [4, 4, 4]
 
 
 def test_attacking_trainers_are_those_with_the_highest_numbers() -> None:
     actual = simulate_text(BAP.replace("rounds: 6", "rounds: 10") + "attacks: {trainers: ['sign_flip:factor=5@0.34']}")
-    assert [row.attack for row in actual.results.trainers] == [""] * 4 + ["sign_flip"] * 2
-    assert sum(row.summary.rejected for row in actual.results.trainers[4:]) >= 4
-    assert {"low_trust"} <= {reason for row in actual.results.rounds for reason in row.block.rejected}
+    assert [row["attack"] for row in actual.trainers] == [""] * 4 + ["sign_flip"] * 2
+    assert sum(row["rejected"] for row in actual.trainers[4:]) >= 4
+    assert {"low_trust"} <= {reason for row in actual.reports.values() for reason in row.block.rejected}
 
 
 def test_validators_whose_clocks_are_off_agree_all_the_same() -> None:
     actual = simulate_text(TINY + "clocks: {drift: 30%, offset: 1min}")
-    assert [row.block.accepted for row in actual.results.rounds] == [4, 4, 4]
+    assert [row.block.accepted for row in actual.reports.values()] == [4, 4, 4]
 
 
 @pytest.mark.slow
@@ -132,10 +132,10 @@ def test_only_a_share_is_awake_and_takes_turns() -> None:
         "run: {trainers: 40, validators: 4, rounds: 6, sync: bsp, round_timeout: 4s, participation: 10%}\n"
         "speeds: {training: 1s}"
     )
-    rows = actual.results.rounds
+    rows = list(actual.reports.values())
     assert all(row.block.accepted <= 4 for row in rows)
     assert max(row.awake for row in rows) <= 8
-    trained = [row.index for row in actual.results.trainers if row.summary.accepted]
+    trained = [row["trainer"] for row in actual.trainers if row["accepted"]]
     assert 10 < len(trained) < 30
 
 
@@ -143,13 +143,13 @@ def test_only_a_share_is_awake_and_takes_turns() -> None:
 def test_lost_doubled_and_reordered_messages_change_no_record_twice() -> None:
     rough = "network: {loss: 20%, retry: 100ms, duplication: 50%, reordering: 50%, held_back: 200ms}"
     actual = simulate_text(BAP + rough)
-    assert actual.verified.rejected_records > 0
-    assert all(row.block.accepted for row in actual.results.rounds)
+    assert actual.verify(full=False).rejected_records > 0
+    assert all(row.block.accepted for row in actual.reports.values())
 
 
 def test_shards_are_those_of_a_run() -> None:
     actual = simulate_text(TINY + "data: {partition: 'dirichlet:0.3'}")
-    sizes = [row.examples for row in actual.results.trainers]
+    sizes = [row["examples"] for row in actual.trainers]
     assert sum(sizes) == 300
     assert len(set(sizes)) > 1
     splits = numpy_task.load(DataSource(None))

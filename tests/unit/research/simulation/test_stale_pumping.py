@@ -22,7 +22,7 @@ def find_decisions(directory, text):
     actual = simulate_text(text, directory=directory)
     blocks = FileBlocks(directory / "blocks", b"")
     decisions = [item for height in range(1, 13) for item in blocks.get(height).body.decisions]
-    return [item for item in decisions if item.trainer in ATTACKERS], actual.results.test_accuracy
+    return [item for item in decisions if item.trainer in ATTACKERS], actual.test_accuracy
 
 
 @pytest.fixture(scope="module")

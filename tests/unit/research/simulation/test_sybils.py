@@ -65,4 +65,4 @@ def test_all_probation_together_weighs_a_fifth(tmp_path, attack) -> None:
             assert sum(weights[number] for number in probation) <= sum(weights.values()) * 0.2 + len(weights)
         used.update(weights)
     assert seen
-    assert actual.results.test_accuracy > 0.9
+    assert actual.test_accuracy > 0.9
