@@ -30,7 +30,7 @@ train = type(task).train
 type(task).train = lambda *arguments: during.add(read_collector()) or train(*arguments)
 
 flobc.run(task=task, trainers=2, validators=1, rounds=1, directory=sys.argv[1])
-run(scenario={}, task="examples.numpy_task:task", trainers=2, validators=1, rounds=1)
+flobc.run(scenario={}, task="examples.numpy_task:task", trainers=2, validators=1, rounds=1)
 verify_chain(open_chain(Path(sys.argv[1])), full=True, progress=lambda *_: during.add(read_collector()))
 assert during == {before} == {read_collector()}, during
 assert not mallopt_lookups

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from examples.numpy_task import task as numpy_task
+from flobc.learning.task_api.task import Task
 from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.runner import run_chain
+from flobc.research.simulation.scenario_loader import read_simulation
 
 TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: false}\n"
 

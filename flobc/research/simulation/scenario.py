@@ -93,13 +93,16 @@ class NetworkScenario(FileModel):
     """How often a validator checks for new messages."""
 
 
+_OptionalShare = Annotated[int | None, parsed(share())]  # in the class, the field would hide the function
+
+
 class StragglersScenario(FileModel):
     """Slow trainers: they take ``factor`` times as long for a training as the others.
 
     They are a random ``share`` of all, or the ``trainers`` with these numbers or sites.
     """
 
-    share: Annotated[int | None, parsed(share())] = None
+    share: _OptionalShare = None
     trainers: tuple[Annotated[str, parsed(text("a trainer's number or a site's name"))], ...] = ()
     factor: Annotated[float, parsed(number(above=True))]
 

@@ -30,7 +30,7 @@ class Accelerating(SoftmaxRegression):
 class AtSites(SoftmaxRegression):
     def load(self, source):
         splits = super().load(source)
-        return replace(splits, train_groups=np.resize(["east", "north", "north", "west"], len(splits.train)))
+        return replace(splits, groups=np.resize(["east", "north", "north", "west"], len(splits.train)))
 
 
 def start(**options: object) -> RunResult:
@@ -86,7 +86,9 @@ def test_alie_counts_all_trainers_of_its_round_and_no_others() -> None:
 
 
 def test_attackers_cancel_even_masked_updates() -> None:
-    result = start(secure_aggregation=True, attack="ipm:epsilon=2@[1,4]", rounds=2, max_regression=0)
+    result = start(
+        secure_aggregation=True, validators=2, codec="int16", attack="ipm:epsilon=2@[1,4]", rounds=2, max_regression=0
+    )
     assert result.history[-1]["accepted"] == 6
     assert np.allclose(result.vector, result.prepared.initial_model, atol=1e-3)
 
