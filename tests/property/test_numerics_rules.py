@@ -111,6 +111,13 @@ def find_taking(given_round):
     return [i for i, weight in enumerate(weights) if weight > 0]
 
 
+def without_far(given_round, byzantine=0):
+    """AGG-31: the weights and the number of malicious updates that are left without the very long updates."""
+    weights, taking = given_round[2], find_taking(given_round)
+    kept = {i: weights[i] * sum(weights) // sum(weights[j] for j in taking) for i in taking}
+    return kept, max(0, byzantine - sum(weight > 0 for weight in weights) + len(taking))
+
+
 def measured(given_round, taking):
     """AGG-23: the discounted learnt coordinates of the updates that take part, in their common unit."""
     _, updates, _, discounts, _, layout = given_round
@@ -164,12 +171,13 @@ def test_distances_are_exact(given_round):
 @given(rounds(minimum=3), st.integers(0, 2), st.integers(0, 4))
 def test_krum_selects_by_the_definition(given_round, byzantine, selected):
     """AGG-7, AGG-24."""
-    _, _, weights, _, keys, _ = given_round
+    keys = given_round[4]
     rule = RuleSpec("multi_krum", byzantine=byzantine, selected=selected)
     result = run(rule, given_round)
     taking = find_taking(given_round)
     seen = measured(given_round, taking)
-    if len(taking) < minimum_updates(rule):
+    weights, byzantine = without_far(given_round, byzantine)
+    if len(taking) < minimum_updates(RuleSpec("multi_krum", byzantine=byzantine, selected=selected)):
         assert result.shares.rule_used == CLIPPED_MEAN
         return
     order = reference.krum_order(seen, [weights[i] for i in taking], [keys[i] for i in taking], byzantine)
@@ -183,6 +191,7 @@ def test_the_excess_filter_is_the_definition(given_round, byzantine):
     _, updates, weights, _, keys, layout = given_round
     result = run(RuleSpec("excess_filter", byzantine=byzantine), given_round)
     taking = find_taking(given_round)
+    weights, byzantine = without_far(given_round, byzantine)
     if len(taking) <= 2 * byzantine:
         assert result.shares.rule_used == CLIPPED_MEAN
         return
@@ -209,7 +218,7 @@ def test_centers_are_the_definition(name, shares_of, given_round):
         return
     taking = find_taking(given_round)
     seen = measured(given_round, taking)
-    kept = [given_round[2][i] for i in taking]
+    kept = list(without_far(given_round)[0].values())
     shares = shares_of(seen, kept)
     assert all(share >= 0 for share in shares)
     assert sum(shares) <= 2**20

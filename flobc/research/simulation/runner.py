@@ -143,7 +143,7 @@ class RunRequest:
         root: The run's directory, or None for a run in memory.
         shards: The data, if it is loaded already.
         tests_from: The models before this height are not tested, except the first and the last.
-        keeps_updates: Whether a run in memory keeps its updates if there is room.
+        is_trial: Whether it is one of many runs. It then takes one core, and keeps no updates in memory.
     """
 
     settings: ResolvedSettings
@@ -153,7 +153,7 @@ class RunRequest:
     root: Path | None
     shards: Shards | None = None
     tests_from: int = 0
-    keeps_updates: bool = True
+    is_trial: bool = False
 
     @property
     def scenario(self) -> Scenario:
@@ -196,8 +196,7 @@ def run_trial(
     tests_from: int = 0,
 ) -> tuple[RunResult, str]:
     """Run one of many scenarios, on one core. Return its result, and why its chain stopped early, or no text."""
-    settings = replace(simulation.settings, workers=1)
-    request = RunRequest(settings, task, False, simulation, directory, shards, tests_from, keeps_updates=False)
+    request = RunRequest(simulation.settings, task, False, simulation, directory, shards, tests_from, is_trial=True)
     return _run(request, observer or Observer(), ())
 
 
@@ -207,7 +206,7 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
     root = request.root
     prepared, shards, probes = _prepare(request)
     observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
-    workers = settings.workers or count_workers(prepared.genesis)
+    workers = 1 if request.is_trial else settings.workers or count_workers(prepared.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
     processes = workers if workers > 1 and _needs_processes(request, shards) else 1
@@ -215,7 +214,7 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
     stopped = ""
     with (
         closing_task(task),
-        open_stores(root, settings, prepared, request.text, sites, keeps_updates=request.keeps_updates) as stores,
+        open_stores(root, settings, prepared, request.text, sites, keeps_updates=not request.is_trial) as stores,
         tracking(trackers, prepared) as tracked,
         open_processes(settings, task, processes, is_named=request.is_named) as computing,
     ):

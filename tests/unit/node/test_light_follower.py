@@ -111,7 +111,9 @@ class Trainer:
         for state, data in zip(self.told, STATES[since - 1 :], strict=True):
             core = decode(CoreState, data)
             newest = {key: known for key, known in core.known.items() if known.base_height == core.height - 1}
-            assert state.core == dataclasses.replace(core, trust=TrustState(), norm_bounds={}, known=newest)
+            assert state.core == dataclasses.replace(
+                core, trust=TrustState(), norm_bounds={}, base_models={}, known=newest
+            )
 
 
 def raising(error: Exception) -> Callable[[object], None]:

@@ -71,17 +71,18 @@ def test_network_and_bisection_agree(monkeypatch, trim_ppm):
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 64, 65])
 def test_median_of_many_sizes(count):
-    """AGG-21: the lower one of two middles."""
+    """AGG-21: the mean of two middles."""
     updates = draw(count, 130)
-    expected = np.sort(np.stack(updates), axis=0)[(count - 1) // 2]
+    expected = np.median(updates, axis=0)
     rows = tabulate(updates, [2**20 // count] * count, [FULL] * count, Layout.uniform(130))
     result = median_and_trimmed_mean.median_of_rows(np.zeros(130, np.float32), rows)
     assert np.abs(result - expected * (rows.mass / 2**20)).max() < 1e-9
 
 
 def test_heavy_update_is_the_median():
-    """AGG-21: half of the weight decides."""
-    assert apply(RuleSpec("median"), vectors(5, 700, 900), [2**19, 2**18, 2**18]).model.tolist() == [5]
+    """AGG-21: more than half of the weight decides."""
+    assert apply(RuleSpec("median"), vectors(5, 700, 900), [2**19, 2**18, 2**18]).model.tolist() == [352.5]
+    assert apply(RuleSpec("median"), vectors(5, 700, 900), [2**19 + 1, 2**18 - 1, 2**18]).model.tolist() == [5]
 
 
 def test_thin_round_makes_a_small_step():

@@ -147,7 +147,7 @@ def read_chain(root: Path) -> dict[str, Any]:
 APPLIED: list[tuple[Request, Callable[[ChainParams], object]]] = [
     ({"dp_epsilon": 1.0}, lambda params: params.privacy.noise > 5e6 and params.payloads == "encrypted"),
     pytest.param(
-        {"preset": "fedavg", "aggregator": "trimmed_mean:share=10%", "schedule": "cosine", "steps": 2},
+        {"preset": "fedavg", "aggregator": "trimmed_mean:share=40%", "schedule": "cosine", "steps": 2},
         lambda params: (params.scoring.mode, params.aggregation.trim_ppm) == ("none", 100_000),
         marks=pytest.mark.slow,
     ),

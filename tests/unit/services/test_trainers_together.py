@@ -17,10 +17,11 @@ import pytest
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import RemoteProtocolError
+from flobc.node.batched_training import BatchedTraining
 from flobc.node.light_follower import LightFollower
 from flobc.protocol.messages import Status, UpdateHeader, decode_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, Topics
-from flobc_trainer.service import TrainerHost
+from flobc_trainer.service import TrainerHost, TrainerService
 from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -254,3 +255,20 @@ def test_the_same_update_is_sent_again_while_the_chain_stalls(
     simulation.start_trainer(0)
     wait_until(lambda: len(list_headers(simulation)) >= 3, "two repetitions")
     assert len(set(list_headers(simulation))) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reason", ["abandoned", "too_stale"])
+def test_a_trainer_counts_work_that_misses_its_round(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    """SYNC-11: the first trainer's training, or else its upload, never ends."""
+    late = simulation.identities[0].public_key
+    if reason == "abandoned":
+        monkeypatch.setattr(BatchedTraining, "start", lambda _: None)
+    send = TrainerService._send
+    monkeypatch.setattr(TrainerService, "_send", lambda self, *rest: self.key == late or send(self, *rest))
+    simulation.start_trainers((0,), joint=True)
+    simulation.start_trainers((1, 2))
+    name = f'flobc_updates_late_total{{reason="{reason}"}}'
+    wait_until(lambda: read_metrics(simulation).get(name), "a late update")

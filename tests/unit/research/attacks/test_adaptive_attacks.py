@@ -99,7 +99,7 @@ def test_a_hidden_update_scores_like_the_median_honest_one(weight: float) -> Non
     ],
 )
 def test_attackers_are_honest_in_the_other_rounds(options: str, index: int, hostile: list[int]) -> None:
-    updates = {number: forge(f"adaptive:{options}", build_knowledge(round=number), index) for number in range(1, 11)}
+    updates = {number: forge(f"adaptive:{options}", build_knowledge(6, round=number), index) for number in range(1, 11)}
     assert [number for number, update in updates.items() if not np.array_equal(update, OWN)] == hostile
 
 
