@@ -183,9 +183,9 @@ def test_the_result_says_which_updates_the_rule_left_out():
 
 def test_the_header_names_the_rule_that_ran_instead():
     """AGG-26, AGG-32."""
-    result = run_regression(rounds=1, aggregator="krum:byzantine=40%")
+    result = run_regression(rounds=1, aggregator="trimmed_mean", attack="absent@[0]")
     assert {row["rule"] for row in result.updates} == {"norm_clipped_weighted_mean"}
-    assert sorted(row["treatment"] for row in result.updates) == ["shortened"] * 2 + ["used"] * 3
+    assert sorted(row["treatment"] for row in result.updates) == ["shortened"] * 2 + ["used"] * 2
 
 
 @pytest.mark.parametrize(

@@ -35,6 +35,8 @@ from flobc.protocol.sync_schemes import decide, get_timer_ms
 from flobc.research.attacks.attacker_builder import build_attacker
 from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
 
+Seen = dict[tuple[bytes, int, int], frozenset[bytes]]
+
 PATIENCE_PPM = 900_000
 """Attackers wait for this share of a round's timer. Validators need the rest to fetch the updates and to vote."""
 
@@ -60,7 +62,7 @@ class WaitingAttacker:
 class Adversary:
     """All attacking trainers of a run. ``drift_ppm`` says how much faster than ``clock`` a validator's timer may be.
 
-    ``blind_rounds`` collects the rounds in which omniscient attackers found no honest update.
+    ``seen`` collects the ids of the honest updates behind each forged one, by that update's trainer, base height and k.
     """
 
     attacks: Mapping[int, Attack]
@@ -73,12 +75,12 @@ class Adversary:
 
     def __post_init__(self) -> None:
         self.omniscient = {index for index, attack in self.attacks.items() if isinstance(attack, OmniscientAttack)}
-        self.blind_rounds: set[int] = set()
+        self.seen: Seen = {}
         self._keys = [identity.public_key for identity in self.prepared.trainers]
         self._arrived: dict[bytes, Payload] = {}
         self._unmasked: dict[tuple[bytes, int], bytes] = {}
         self._waiting: list[WaitingAttacker] = []
-        self._known: dict[tuple[int, int], AttackerKnowledge] = {}
+        self._known: dict[tuple[int, int], tuple[AttackerKnowledge, frozenset[bytes]]] = {}
         self._examined: ChainState | None = None
         self._height = -1
         self._timer: object = None
@@ -159,11 +161,10 @@ class Adversary:
         ordered = sorted(self._arrived.values(), key=lambda payload: (payload.header.base_height, payload.header.k))
         newest = {payload.header.trainer: payload for payload in ordered}
         arrived = {index: newest[key] for index, key in enumerate(self._keys) if key in newest}
-        decoded = (self._decode(payload) for index, payload in arrived.items() if index not in self.attacks)
-        honest = [update for update in decoded if update is not None]
-        if not honest:
-            self.blind_rounds.add(state.height + 1)
-            honest = [attacker.trained - attacker.base for attacker in waiting]
+        payloads = [payload for index, payload in arrived.items() if index not in self.attacks]
+        decoded = {each.header.update_id: update for each in payloads if (update := self._decode(each)) is not None}
+        honest = list(decoded.values()) or [attacker.trained - attacker.base for attacker in waiting]
+        seen = frozenset(decoded)
         numbers = [attacker.index for attacker in waiting]
         attackers = len((arrived.keys() & self.attacks.keys()).union(numbers))
         by_base = {attacker.base_height: attacker for attacker in waiting}
@@ -172,11 +173,15 @@ class Adversary:
             kind = type(self.attacks[attacker.index])
             accomplices = [index for index in numbers if type(self.attacks[index]) is kind]
             known = replace(shared[attacker.base_height], accomplices=accomplices)
-            self._known[attacker.index, attacker.base_height] = known
+            self._known[attacker.index, attacker.base_height] = (known, seen)
             attacker.forge()
 
     def _know(self, index: int, duty: Train) -> AttackerKnowledge | None:
-        return self._known.pop((index, duty.base_height), None)
+        if (index, duty.base_height) not in self._known:
+            return None
+        known, seen = self._known.pop((index, duty.base_height))
+        self.seen[self._keys[index], duty.base_height, duty.k] = seen
+        return known
 
     def _decode(self, payload: Payload) -> Vector | None:
         """Return an honest update, or None if an earlier process has masked it."""

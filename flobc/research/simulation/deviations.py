@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
 from flobc.config.attack_notation import split_share
 from flobc.config.run_parameters import ResolvedSettings
@@ -11,6 +11,7 @@ from flobc.node.round_results import build_rule_spec
 from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.parameter_fields import PPM
+from flobc.research.simulation.attacker_knowledge import Seen
 from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.scenario import Scenario
 from flobc.text.formatting import show_count
@@ -31,19 +32,14 @@ def validate_rule(settings: ResolvedSettings) -> None:
         )
 
 
-def list_deviations(result: RunResult, scenario: Scenario, blind_rounds: Collection[int]) -> list[str]:
-    """Return ``RunResult.deviations``. In ``blind_rounds``, omniscient attackers found no honest update."""
-    sentences = [
+def list_deviations(result: RunResult, scenario: Scenario, seen: Seen) -> list[str]:
+    """Return ``RunResult.deviations``. ``seen`` says what the omniscient attackers knew."""
+    return [
         *_describe_shares(result.prepared.settings, scenario),
         *_describe_rule(result),
         *_describe_late(result),
+        *_describe_knowledge(result, seen),
     ]
-    if blind_rounds:
-        sentences.append(
-            f"In {show_count(len(blind_rounds), 'round')}, no honest update came before those of the attackers, so "
-            "they took their own true updates for the honest ones."
-        )
-    return sentences
 
 
 def _describe_shares(settings: ResolvedSettings, scenario: Scenario) -> Iterator[str]:
@@ -85,4 +81,22 @@ def _describe_late(result: RunResult) -> Iterator[str]:
         yield (
             f"{show_count(len(late), 'update')} of {show_count(len(set(late)), 'trainer')} came too late for any "
             f"block{lost}; a higher {option} gives them more time."
+        )
+
+
+def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:
+    attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
+    pairs = []  # what each attacker saw, and the honest updates of its block
+    for block in result.blocks if seen else ():
+        ordered = sorted(block.body.decisions, key=lambda item: (item.base_height, item.k))
+        newest = {item.trainer: item for item in ordered}.values()
+        honest = {item.update for item in newest if item.trainer not in attackers}
+        pairs += [(seen[key], honest) for item in newest if (key := (item.trainer, item.base_height, item.k)) in seen]
+    forged = show_count(len(pairs), "forged update")
+    if blind := sum(not known for known, _ in pairs):
+        yield f"For {blind} of {forged}, no honest update had come, so the attackers saw only their own true updates."
+    if inexact := sum(bool(known) and known != honest for known, honest in pairs):
+        yield (
+            f"For {inexact} of {forged}, the attackers did not see exactly the honest updates of the same block, "
+            "because updates arrived while the round was closing."
         )

@@ -295,7 +295,7 @@ def _build_result(
         network_bytes=dict(sorted(engine.network.bytes.items())) if isinstance(engine, FaultyEngine) else {},
         undecided_updates=engine.collector.list_undecided(),
     )
-    return replace(result, deviations=list_deviations(result, request.scenario, engine.adversary.blind_rounds))
+    return replace(result, deviations=list_deviations(result, request.scenario, engine.adversary.seen))
 
 
 def _add_script_tests(result: RunResult) -> RunResult:

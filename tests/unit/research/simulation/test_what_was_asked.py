@@ -37,8 +37,8 @@ def start(**options: object) -> RunResult:
     return run(**PLAIN | options)
 
 
-def slow(factor: float, trainer: object = 0) -> dict:
-    return {"speeds": {"stragglers": [{"trainers": [trainer], "factor": factor}]}}
+def slow(factor: float, trainer: object = 0, **speeds: str) -> dict:
+    return {"speeds": {"stragglers": [{"trainers": [trainer], "factor": factor}], **speeds}}
 
 
 def read_updates(result: RunResult, block: Block) -> tuple[list[np.ndarray], list[np.ndarray]]:
@@ -74,6 +74,7 @@ def test_attackers_see_exactly_the_honest_updates_of_their_block(options: dict) 
         count += len(forged)
         assert all(np.allclose(update, -0.5 * np.mean(honest, axis=0), atol=1e-5) for update in forged)
     assert count >= 3
+    assert "forged" not in str(result.deviations)
     assert not any(row["late"] for row in result.trainers if row["attack"])
 
 
@@ -103,7 +104,7 @@ def test_an_attacked_run_resumes_exactly(tmp_path: Path) -> None:
 def test_a_very_late_update_counts_even_after_a_restart(options: dict) -> None:
     """SYNC-11, SYNC-17, ROUND-4."""
     events = [{"at": "9s", "what": "crash", "validators": [0]}, {"at": "10s", "what": "return", "validators": [0]}]
-    scenario = {"speeds": slow(22)["speeds"] | {"variation": "0%"}, "churn": {"events": events}}
+    scenario = slow(22, variation="0%") | {"churn": {"events": events}}
     result = start(
         scenario=scenario, trainers=2, rounds=22, sync="bap", majority_ratio=0.5, max_staleness=30, **options
     )
@@ -130,7 +131,8 @@ def test_work_that_is_too_late_is_counted(scenario: dict, reason: str, caplog: p
         ({"aggregator": "median", "trainers": 3, "scenario": CRASH}, "2 of 3 blocks had too few updates"),
         ({"aggregator": "krum"}, "assumed 1 of 6"),
         ({"attack": "zero@1%"}, "rounded to 1 of 6 trainers"),
-        ({"attack": "ipm"}, "In 3 rounds, no honest update"),
+        ({"attack": "ipm"}, "For 18 of 18 forged updates, no honest update"),
+        ({"attack": IPM, "round_timeout": 10, "scenario": slow(9.5, variation="0%")}, "did not see exactly"),
     ],
 )
 def test_a_deviation_is_told(options: dict, said: str) -> None:
