@@ -83,12 +83,7 @@ def run(
         >>> [row["accepted"] for row in result.trainers]  # no round waits for the two stragglers
         [0, 0, 3, 3, 3, 3, 3, 3]
     """
-    _require_type("scenario", scenario, (str, PathLike, Mapping), "a path or a dictionary")
-    _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
-    _require_type("task", task, (str, Task), _TASK)
-    _require_type("observer", observer, Observer, "an Observer")
-    if not callable(callbacks) and not (isinstance(callbacks, Sequence) and all(map(callable, callbacks))):
-        raise UsageError(f"callbacks must be a function or a list of functions, not {callbacks!r}.")
+    _validate_types(settings, task, scenario, callbacks, observer)
     given = {**(settings.given if settings else {}), **read_values(parameters, ("scenario", "directory", "callbacks"))}
     if isinstance(task, str):
         given["task"] = task
@@ -162,6 +157,15 @@ def verify(
         report = verify_segments(segments, full=full, head=pinned)
     require_complete(report)
     return report
+
+
+def _validate_types(settings: object, task: object, scenario: object, callbacks: object, observer: object) -> None:
+    _require_type("scenario", scenario, (str, PathLike, Mapping), "a path or a dictionary")
+    _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
+    _require_type("task", task, (str, Task), _TASK)
+    _require_type("observer", observer, Observer, "an Observer")
+    if not callable(callbacks) and not (isinstance(callbacks, Sequence) and all(map(callable, callbacks))):
+        raise UsageError(f"callbacks must be a function or a list of functions, not {callbacks!r}.")
 
 
 def _require_type(name: str, value: object, kind: type | tuple[type, ...], expected: str) -> None:

@@ -143,8 +143,8 @@ def test_a_studys_validator_keeps_the_best_model_through_a_restart(tmp_path):
         retention.on_block(step.committed.header)
         retention.on_commit(step.after)
         keeper.on_block(step.before.head.certified_header, step.committed.certified_header)
-    # Later models are still bases of updates.
-    assert [height for height in range(1, 7) if held.headers[height].model in retention.models] == [3]
+    # From height 5 on, models are still bases of updates (ROUND-4).
+    assert [height for height in range(1, 7) if held.headers[height].model in retention.models] == [3, 5, 6]
 
 
 def test_a_ledger_that_missed_the_best_model_asks_the_validators():

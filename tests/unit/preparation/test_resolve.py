@@ -148,7 +148,7 @@ APPLIED: list[tuple[Request, Callable[[ChainParams], object]]] = [
     ({"dp_epsilon": 1.0}, lambda params: params.privacy.noise > 5e6 and params.payloads == "encrypted"),
     pytest.param(
         {"preset": "fedavg", "aggregator": "trimmed_mean:share=40%", "schedule": "cosine", "steps": 2},
-        lambda params: (params.scoring.mode, params.aggregation.trim_ppm) == ("none", 100_000),
+        lambda params: (params.scoring.mode, params.aggregation.trim_ppm) == ("none", 400_000),
         marks=pytest.mark.slow,
     ),
     pytest.param({}, lambda params: params == ChainParams(codec="int16"), marks=pytest.mark.slow),
