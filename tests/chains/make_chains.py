@@ -45,7 +45,7 @@ def make_chain(scenario: dict[str, Any], path: Path) -> str:
         result = flobc.run(scenario=complete, directory=run, workers=1)
         with closing(open_chain(run)) as reader:
             export_chain(reader, path, readable=reader.genesis.params.payloads == "encrypted", force=True)
-    return result.verify(full=False).head.hex()
+        return result.verify(full=False).head.hex()
 
 
 def main(names: Sequence[str], folder: Path = FOLDER) -> None:
