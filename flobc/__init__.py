@@ -59,8 +59,7 @@ if TYPE_CHECKING:
     from flobc.learning.task_api.train_settings import TrainSettings
     from flobc.learning.tasks.registry import get_task
     from flobc.protocol.chain_metric import ChainMetric
-    from flobc.protocol.sync_schemes import RoundView
-    from flobc.protocol.trust import Scored
+    from flobc.protocol.context import Context, Trainer, Update
     from flobc.research.attacks.byzantine_validators import FalseVotes, ValidatorAttack
     from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
     from flobc.research.attacks.search_space import SearchRange
@@ -76,6 +75,7 @@ __all__ = [
     "AttackerKnowledge",
     "ChainMetric",
     "ChainMetricTask",
+    "Context",
     "DataError",
     "DataSource",
     "DatasetExamples",
@@ -94,11 +94,9 @@ __all__ = [
     "PartitionedTask",
     "PersonalizedTask",
     "PredictingTask",
-    "RoundView",
     "RuleCheck",
     "RunResult",
     "RunSettings",
-    "Scored",
     "SearchRange",
     "Splits",
     "StatefulTask",
@@ -109,8 +107,10 @@ __all__ = [
     "TorchTask",
     "TrainResult",
     "TrainSettings",
+    "Trainer",
     "Trigger",
     "TriggerTask",
+    "Update",
     "UsageError",
     "ValidatorAttack",
     "Vector",

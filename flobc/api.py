@@ -5,7 +5,7 @@ The functions print nothing, and change neither the allocator nor the garbage co
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from os import PathLike
 from pathlib import Path
@@ -31,6 +31,7 @@ from flobc.research.simulation.scenario_loader import load_simulation
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
 
+_Rule = str | Callable[..., Any]
 _TASK = "a task's name, or an object with all members of flobc.Task"
 
 
@@ -104,7 +105,7 @@ def verify(
     head: bytes | str | None = None,
     key: Path | str | None = None,
     secrets: Path | str | None = None,
-    allow_rules: str | Sequence[str] = (),
+    allow_rules: _Rule | Sequence[_Rule] = (),
 ) -> VerifyReport:
     """Verify a chain from its genesis to its head. This needs neither the task nor torch.
 
@@ -122,7 +123,7 @@ def verify(
             an old copy, or a history that former validators made.
         key: The key file of a validator or auditor, to read encrypted updates.
         secrets: The secrets of encrypted updates: a validator's directory of them, or an auditor's file.
-        allow_rules: Plug-in rules, as ``"module:object"``, that may be imported if the chain has them with the same
+        allow_rules: Plug-in rules, as ``"module:object"`` or functions, that may run if the chain has the same
             digest. Nothing else is imported. They stay allowed in this process, as do the rules of its own runs.
 
     Returns:
@@ -149,7 +150,8 @@ def verify(
             raise UsageError(f"{path} has files of a model or a study; check it with the command: flobc verify")
     pinned = None if head is None else digest().read("head", spell(head))
     expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
-    plugins.allow_rules([allow_rules] if isinstance(allow_rules, str) else allow_rules)
+    for rule in [allow_rules] if isinstance(allow_rules, str) or callable(allow_rules) else allow_rules:
+        plugins.allow_rules([plugins.pin_function(rule) if callable(rule) else rule])
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader):

@@ -99,7 +99,7 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
         return "no limit, because nobody can check the weight or the length of a masked update"
     if params.aggregation.rule != "weighted_mean":
         return "not known, because the aggregation rule changes the weights"
-    if params.sync.participation_ppm < PPM:
+    if params.sync.draws_samples:
         return "not known, because it depends on the trainers that a round draws"
     third = count_third(len(trainers))
     groups = {"one trainer": 1} | ({f"any {third} together": third} if third > 1 else {})

@@ -31,6 +31,7 @@ from flobc.protocol.best_model import choose_best
 from flobc.protocol.blocks import CertifiedHeader, Header
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.roles.optimizer_access import list_public_vectors
 
 SHORTEST_INTERVAL = 16
 """A ledger can compute the models of at least this many blocks, unless its store is full."""
@@ -183,7 +184,9 @@ class ModelHistory:
 
         Nodes do not need them here. With them, a verifier can recompute the blocks after the snapshot.
         """
-        for digest in header.optimizer.vectors if self.interval == self.longest_interval else ():
+        for digest in (
+            list_public_vectors(self._genesis.params, header)[1:] if self.interval == self.longest_interval else ()
+        ):
             if not self._stores.models.has(digest):
                 self._fetch_vector(digest)
 

@@ -85,10 +85,11 @@ class ModelReplay:
             _require_result(block, build_unchanged_result(parent, restart=restart))
             return None
         state = get_optimizer_state(self._params, parent, restart=restart)
-        for digest in (parent.model, *(() if state is None else state.vectors)):
+        for digest in (parent.model, *(() if state is None else state.vectors), *parent.rule_state):
             if not self._load_vector(digest):
                 self.lacks_base = True
                 what = "model" if digest == parent.model else "state of the server optimiser"
+                what = "state of the aggregation rule" if digest in parent.rule_state else what
                 return f"the {what} of height {parent.height} is not stored"
         payloads: dict[bytes, Payload] = {}
         for item in inputs:
@@ -97,7 +98,10 @@ class ModelReplay:
                 return f"the payload of update {item.update.hex()[:12]} is not stored"
             payloads[item.update] = payload
         sources = Sources(
-            lambda update, _: self._engine.read(payloads[update]), self.vectors.__getitem__, block.body.unmasking
+            lambda update, _: self._engine.read(payloads[update]),
+            self.vectors.__getitem__,
+            block.body.unmasking,
+            round=(block.body, parent),
         )
         try:
             aggregated = self._engine.aggregate(self._params, inputs, self.vectors[parent.model], state, sources)
@@ -153,6 +157,8 @@ def _require_result(block: Block, actual: RoundResult) -> None:
     if actual.optimizer != stated.optimizer:
         reason = "the payloads give another state of the server optimiser than the header names"
         raise VerificationError(block.height, "AGG-44", reason)
+    if actual.rule_state != stated.rule_state:
+        raise VerificationError(block.height, "AGG-54", "the rule computes another state than the header names")
     if actual != stated:
         reason = "the payloads give another rule, other shares or other treatments than the block states"
         raise VerificationError(block.height, "AGG-32", reason)

@@ -21,9 +21,10 @@ from flobc.config.attack_notation import split_share
 from flobc.config.directories import get_state_home
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
-from flobc.learning.user_code.plugins import ATTACK_GROUP, is_plugin, list_plugin_rules, load_own_rules, require_rules
+from flobc.learning.user_code.plugins import ATTACK_GROUP, is_plugin, load_own_rules, require_rules
 from flobc.learning.user_code.task_names import is_shipped
 from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.params import list_plugin_rules
 
 logger = logging.getLogger(__name__)
 

@@ -55,6 +55,7 @@ EXAMPLES = {
     "flower": Example("a Flower app", ("flower",), "flobc run flower:digits-app"),
     "first-notebook": Example("the first steps from Python", ("notebook.ipynb",), "jupyter lab notebook.ipynb"),
     "scenarios": Example("slow networks, faults and attackers", ("scenarios",), "flobc run --scenario stragglers.yaml"),
+    "plugins": Example("published methods as plug-ins", ("plugins",), "flobc docs plugins"),
     "experiments": Example("the shipped experiments, to edit", ("experiments",), "flobc docs experiments"),
     "load": Example("plans for load tests", ("load",), "flobc ops load-test quick.yaml --out quick"),
     "hospitals": _build_tutorial("hospitals"),

@@ -20,7 +20,7 @@ from flobc.config.run_parameters import WITH_SERVICES, Purpose, ResolvedSettings
 from flobc.config.value_types import ValueType, accept_plain
 from flobc.errors import UsageError
 from flobc.learning.task_api.train_settings import TrainSettings
-from flobc.learning.user_code.plugins import RULE_GROUP, is_plugin
+from flobc.learning.user_code.plugins import RULE_GROUP, is_plugin, pin_function
 from flobc.protocol.parameter_fields import Condition, Declaration, get_type
 from flobc.protocol.params import ChainParams
 from flobc.text.did_you_mean import suggest
@@ -132,6 +132,8 @@ class Parameter:
 
         ``0.3`` and ``"30%"`` are the same share, ``10`` and ``"10s"`` the same time. **Raises** UsageError.
         """
+        if callable(value) and self.declared.takes_plugin:
+            return pin_function(value)
         kind = accept_plain(self.kind)
         if self.repeatable:
             values = [value] if isinstance(value, str) else value

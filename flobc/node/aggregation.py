@@ -25,6 +25,7 @@ from flobc.learning.task_api.model_spec import build_step_coding
 from flobc.learning.task_api.task import Vector
 from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_masked
 from flobc.node.payload_encryption import PayloadReader
+from flobc.node.plugin_calls import PluginAggregator, PluginRound
 from flobc.node.round_results import (
     WeightedUpdate,
     build_rule_spec,
@@ -39,12 +40,12 @@ from flobc.numerics.numba_support import Float32s, Float64s, checked
 from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer
 from flobc.numerics.shares import Mixture, RuleSpec, mix_by_norms
 from flobc.ports.stores import Payload
+from flobc.protocol.blocks import Body, Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.masking import Unmasking
 from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader
-from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
-from flobc.protocol.plugin_rules import build_rule_error, call_rule
+from flobc.protocol.params import PICO, RULES, ChainParams, OptimizerParams
 from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
@@ -70,7 +71,7 @@ class Aggregated:
     """What a round's updates make from the parent model.
 
     - ``result``: what a ready and a block say about it.
-    - ``vectors``: the next model, the moments and the residual (float32[D] each) by digest.
+    - ``vectors``: the next model, the moments, the residual and the pages of a plug-in (float32[D] each) by digest.
     - ``step``: the encoded step from the parent to the next model.
     """
 
@@ -89,13 +90,14 @@ class Sources(NamedTuple):
 
     ``read`` returns the readable chunks of an update, given its id and header. ``load`` returns a moment or a residual
     (float32[D]), given its digest. ``unmasking`` is the round's, if its updates are masked. With ``partial``, workers
-    have added the updates already, and none is read.
+    have added the updates already, and none is read. A plug-in needs ``round``: the body, and the parent's header.
     """
 
     read: ReadUpdate
     load: Callable[[bytes], Vector]
     unmasking: Unmasking | None = None
     partial: PartialSums | None = None
+    round: tuple[Body, Header] | None = None
 
 
 Summand = tuple[UpdateHeader, int, int]
@@ -107,33 +109,6 @@ def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
     numbers = (params.learning_rate, params.momentum, params.beta2, params.tau)
     rate, momentum, beta2, tau = (number / PICO for number in numbers)
     return OptimizerSpec(params.name, rate, momentum, beta2, tau, params.formula)
-
-
-def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
-    """Return the aggregation rule for a round that uses ``num_updates`` updates."""
-    plugin = None if params.rule in RULES else partial(aggregate_by_plugin, params.rule)
-    return replace(build_rule_spec(params, num_updates), plugin=plugin)
-
-
-def aggregate_by_plugin(name: str, updates: Float32s, weights: Float64s) -> Vector | None:
-    """Return the aggregate that a user's rule computes, or None if it needs more updates (AGG-36).
-
-    **Shapes**: ``updates`` (n, D), ``weights`` (n,), the result (D,). **Raises** UsageError.
-    """
-    size = updates.shape[1]
-    result = call_rule(name, updates, weights)
-    if result is None:
-        return None
-    try:
-        with np.errstate(over="ignore"):
-            aggregate = np.array(np.asarray(result).astype(np.float32, casting="same_kind"), order="C")
-    except (TypeError, ValueError, RuntimeError) as error:  # torch raises the last for a tensor with a gradient
-        raise build_rule_error(name, f"returned a {type(result).__name__} that is not an array of numbers") from error
-    if aggregate.shape != (size,):
-        raise build_rule_error(name, f"returned the shape {aggregate.shape}, not ({size},) like one update")
-    if not np.isfinite(aggregate).all():
-        raise build_rule_error(name, "returned NaN or an infinite number")
-    return aggregate
 
 
 class UpdateEngine:
@@ -224,7 +199,11 @@ class UpdateEngine:
 
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
-        rule = build_rule(params.aggregation, len(inputs))
+        rule = build_rule_spec(params.aggregation, len(inputs))
+        plugin = None
+        if rule.name not in RULES and sources.round is not None:
+            plugin = PluginAggregator(PluginRound(params, *sources.round, parent, sources.load))
+            rule = replace(rule, plugin=plugin)
         if sources.partial is not None:
             plain = RuleResult(mean_of_sums(parent, sources.partial, self.layout), _mix(rule, inputs).get_shares())
         elif self._masked is None:
@@ -242,6 +221,7 @@ class UpdateEngine:
         if residual is not None and state is not None:
             vectors.append(residual)
         digests = [self.compute_digest(vector) for vector in vectors]
+        pages = [(self.compute_digest(page), page) for page in (() if plugin is None else plugin.pages)]
         count = 1 + len(moments.vectors)
         result = RoundResult(
             digests[0],
@@ -250,14 +230,15 @@ class UpdateEngine:
             plain.shares.values,
             tuple(Treatment[name.upper()] for name in plain.shares.treatments),
             compute_step_digest(step),
+            tuple(digest for digest, _ in pages),
         )
-        return Aggregated(result, dict(zip(digests, vectors, strict=True)), step)
+        return Aggregated(result, dict(pages) | dict(zip(digests, vectors, strict=True)), step)
 
     def list_summands(self, params: ChainParams, inputs: Sequence[WeightedUpdate]) -> list[Summand]:
         """Return the terms of a round's aggregate, or none if it is not a sum that workers can divide among them."""
         if not inputs or self._masked is not None:
             return []
-        rule = build_rule(params.aggregation, len(inputs))
+        rule = build_rule_spec(params.aggregation, len(inputs))
         mixture = _mix(rule, inputs)
         terms = zip((item.header for item in inputs), mixture.weights, mixture.discounts, strict=True)
         return list(terms) if is_sum(rule, mixture, self.layout) else []

@@ -28,13 +28,14 @@ from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, Summand,
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
+from flobc.node.plugin_calls import PluginRound, score_by_plugin
 from flobc.node.round_results import WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.numerics.aggregation.weighted_mean import PartialSums, compute_partial_sum, compute_peaks
 from flobc.numerics.flat_vectors import NORM_BITS, Entries
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import spread
 from flobc.ports.stores import ModelStore, Payload, StepStore
-from flobc.protocol.blocks import Body, Header, compute_header_digest
+from flobc.protocol.blocks import FACTOR_ONE, Body, Header, compute_header_digest
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
@@ -317,6 +318,14 @@ class LearningEngine:
         lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
 
+    def score_by_plugin(self, params: ChainParams, body: Body, parent: Header, **own: object) -> tuple[int, ...]:
+        """Return the result of the function ``score_by_plugin`` for a round. **Raises** like ``build_round``."""
+        pairs = ((body.headers[index], body.decisions[index]) for index in body.scored)
+        summands = [(header, 1, item.discount * item.clip // FACTOR_ONE) for header, item in pairs]
+        given = PluginRound(params, body, parent, self.get_model(parent.model), self._load_optimizer_vector)
+        with self._updates.reading_rows(summands, self._read_update) as rows:
+            return score_by_plugin(given, rows, **own)
+
     def read_boxes(self, header: UpdateHeader) -> bytes:
         """Return the chunk of a masked update that has the validators' boxes (MASK-7). **Raises** NotFoundError."""
         return bytes(self._read_update(header.update_id, header)[0])
@@ -401,7 +410,7 @@ class LearningEngine:
             if not inputs:
                 return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
             state = get_optimizer_state(params, parent, restart=restart)
-            sources = Sources(self._read_update, self._load_optimizer_vector, body.unmasking, sums)
+            sources = Sources(self._read_update, self._load_optimizer_vector, body.unmasking, sums, (body, parent))
             with spread():
                 built = self._updates.aggregate(params, inputs, model, state, sources)
             waiting = {name: self.hold(each) for name, each in built.vectors.items() if name != built.result.model}

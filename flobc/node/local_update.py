@@ -112,13 +112,14 @@ class TrainedUpdate:
 
     ``vector`` is None if no caller needs it any more. A large model's vector would otherwise stay in memory for too
     long. ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with
-    partitions reports, because only the task knows their sizes.
+    partitions reports, because only the task knows their sizes. ``loss`` is the mean training loss.
     """
 
     vector: Vector | None
     update: EncodedUpdate | None
     state: bytes = field(default=b"", repr=False)
     examples: int | None = None
+    loss: float = math.nan
 
 
 class RemoteTraining(ABC):
@@ -149,10 +150,11 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     has_partitions = has_capability(task, PartitionedTask)
     counts = [max(1, result.examples) if has_partitions else None for result in results]
     vectors = [result.vector for result in results]
+    losses = [result.loss for result in results]
     del results  # so that each vector is freed as soon as it is encoded
     return [
-        replace(finish_training(coding, base, training, vectors.pop(0)), state=state, examples=count)
-        for training, state, count in zip(trainings, states, counts, strict=True)
+        replace(finish_training(coding, base, training, vectors.pop(0)), state=state, examples=count, loss=loss)
+        for training, state, count, loss in zip(trainings, states, counts, losses, strict=True)
     ]
 
 

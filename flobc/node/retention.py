@@ -77,7 +77,7 @@ class Retention:
     def on_block(self, header: Header) -> None:
         """Register the model, the step and the optimiser's state of a new certified block."""
         self._models[header.height] = header.model
-        self._moments[header.height] = header.optimizer.vectors
+        self._moments[header.height] = header.vectors[1:]
         if header.model_step is not None:
             self._steps.append(header.model_step)
 

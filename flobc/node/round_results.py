@@ -9,7 +9,7 @@ from flobc.numerics.shares import RuleSpec, Shares, TreatmentName, are_shares_po
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
 from flobc.protocol.messages import OptimizerState, RoundResult, UpdateHeader
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.params import AggregationParams, ChainParams
+from flobc.protocol.params import RULES, AggregationParams, ChainParams
 
 
 class WeightedUpdate(NamedTuple):
@@ -50,7 +50,7 @@ def get_optimizer_state(params: ChainParams, parent: Header, *, restart: bool) -
 
 def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
     """Return the result of a round that has no update to aggregate (AGG-45)."""
-    return RoundResult(parent.model, OptimizerState() if restart else parent.optimizer)
+    return RoundResult(parent.model, OptimizerState() if restart else parent.optimizer, rule_state=parent.rule_state)
 
 
 def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tuple[str, str] | None:
@@ -71,6 +71,8 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
     has_residual = params.codec in CODECS_WITH_RESIDUAL and not restart
     if result.model_step is None or (result.optimizer.residual is not None) != has_residual:
         return "AGG-50", f"the block must name its step, and {'a' if has_residual else 'no'} residual"
+    if result.rule_state and params.aggregation.rule in RULES:
+        return "AGG-54", "only a plug-in rule has a state"
     treatments = tuple(cast(TreatmentName, item.name.lower()) for item in result.treatments)
     is_possible = are_shares_possible(
         build_rule_spec(params.aggregation, len(inputs)),

@@ -33,7 +33,7 @@ from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
-from flobc.node.learning_engine import LearningEngine
+from flobc.node.learning_engine import LearningEngine, encode_metric
 from flobc.node.local_update import TrainedUpdate, Training, load_nothing
 from flobc.node.masked_updates import MaskedUpdate, mask_update
 from flobc.node.payload_encryption import build_context, encrypt_chunks
@@ -43,6 +43,7 @@ from flobc.numerics.codecs.quantization import decode_floats
 from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
+from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.presence import is_finished, may_return
 from flobc.protocol.consensus.state import ChainState
@@ -159,6 +160,11 @@ def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height
     seed can remove the noise.
     """
     return key.derive_secret(tagged("Noise", build_context(chain, trainer, base_height, k)))
+
+
+def _encode_loss(loss: float) -> int | None:
+    micros = encode_metric(float(loss))
+    return None if micros == NO_METRIC else micros
 
 
 @lru_cache(maxsize=8)  # all trainers of a process ask for the same
@@ -438,6 +444,7 @@ class TrainerNode:
             size_bytes=sum(map(len, chunks)),
             updates=duty.updates,
             masking=None if masked is None else masked.fields,
+            loss=_encode_loss(trained.loss) if state.genesis.params.publish_loss else None,
         )
         payload = Payload(sign(header, member.identity), chunks, digests)
         self._store_residual(payload.header, made.residual)

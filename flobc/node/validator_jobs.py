@@ -7,15 +7,18 @@ import math
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 import numpy as np
 
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric
+from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric, train_many
 from flobc.learning.task_api.task import Evaluation, Examples, Vector
+from flobc.learning.task_api.train_settings import change_settings, decode_train_settings
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
 from flobc.node.joint_score_measurement import References, assess, find_directions
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
+from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.state import ClosedRound
@@ -40,6 +43,7 @@ class LocalScorer:
 
     def __init__(self, engine: LearningEngine, shard: Examples) -> None:
         self._engine = engine
+        self._whole_shard = shard
         self._shard = sample_evenly(shard, get_sample_size(engine.genesis))
         if len(self._shard) < len(shard):
             logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
@@ -93,6 +97,8 @@ class LocalScorer:
     def assess(self, duty: Assess, cosines: list[list[float]] | None = None) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3). Workers may have computed its ``cosines``."""
         with self._engine.assessing:
+            if duty.scoring.params.scoring.is_plugin:
+                return self._ask_plugin(duty)
             return assess(
                 self._engine,
                 duty,
@@ -100,6 +106,25 @@ class LocalScorer:
                 self._evaluate_model,
                 None if cosines is None else np.array(cosines),
             )
+
+    def _ask_plugin(self, duty: Assess) -> Measurement:
+        """Return the scores that a user's function gives with this validator's data (JOINT-11)."""
+        task = self._engine.task
+        shard = self._whole_shard
+        settings = decode_train_settings(duty.training).at_round(duty.parent.height)
+        seed = derive_seed(0, "score", duty.parent.model.hex(), duty.parent.height)
+
+        def evaluate(model: Vector) -> Evaluation:
+            return evaluate_many(task, [np.array(model, np.float32)], self._shard)[0]
+
+        def train(model: Vector, **changes: Any) -> Vector:
+            start = np.array(model, np.float32)
+            return train_many(task, [start], [shard], change_settings(settings, changes), [seed])[0].vector
+
+        scores = self._engine.score_by_plugin(
+            duty.scoring.params, duty.scoring.body, duty.parent, examples=shard, evaluate=evaluate, train=train
+        )
+        return Measurement(0, 0, scores, (0,) * len(scores))
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""

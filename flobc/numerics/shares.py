@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
-    from flobc.numerics.numba_support import Float32s, Float64s
+    from flobc.numerics.flat_vectors import UpdateRows
+    from flobc.numerics.numba_support import Float32s
 
 DISCOUNT_ONE = 1 << 16
 CLIPPED_MEAN = "norm_clipped_weighted_mean"
@@ -35,8 +36,8 @@ class RuleSpec:
     """``krum``, ``multi_krum``, ``excess_filter``: the expected number of malicious updates (f)."""
     selected: int = 0
     """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
-    plugin: Callable[[Float32s, Float64s], Float32s | None] | None = None
-    """The function of a rule that is not shipped, from updates (n, D) and weights (n,) to their aggregate (AGG-36)."""
+    plugin: Callable[[UpdateRows], Float32s | list[int] | None] | None = None
+    """A rule that is not shipped. It gives the aggregate (D,) or each row's new weight (AGG-36)."""
     clips_statistics: bool = True
     """Whether running statistics are first clipped to their median (AGG-16)."""
 
@@ -92,11 +93,13 @@ def are_shares_possible(
     mixture = mix_by_norms(rule, weights, discounts, norms, clips)
     expected = mixture.get_shares()
     traits = get_traits(mixture.name)
+    if traits is _PLUGIN and "undisclosed" not in shares.treatments:
+        traits = replace(traits, reweighs=True, treatment="reweighted")
     if not traits.reweighs:
         return shares == expected
     selected = 0
     for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
-        is_given = before in ("used", "shortened")
+        is_given = before in ("used", "shortened", "undisclosed")
         is_kept = is_given and treatment == (traits.treatment or before)
         if not is_kept and (value or treatment != ("left_out" if is_given else before)):
             return False

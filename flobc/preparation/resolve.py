@@ -67,6 +67,7 @@ from flobc.protocol.params import (
     ChainParams,
     get_sizes,
 )
+from flobc.protocol.plugin_rules import parse_pinned
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import validate_protection
 from flobc.text.did_you_mean import suggest
@@ -218,6 +219,8 @@ class _Values:
 
 def _list_implied(name: str, rule: Any) -> dict[str, Any]:
     """Return the values that come with the choice of a rule: the defaults of its arguments, and those of IMPLIED."""
+    if parse_pinned(rule) is not None:  # a plug-in changes nothing else, so that it can be tried with any preset
+        return {}
     by_rule = {
         each: expand_arguments(read_values(values)) for (owner, each), values in IMPLIED.items() if owner == name
     }

@@ -186,6 +186,7 @@ class Header:
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
     - ``model_step``: the digest of the encoded step from the parent's model to this one, or None if the block has no
       update to aggregate (AGG-50).
+    - ``rule_state``: the digests of the pages with the state of a plug-in aggregation rule (AGG-54).
     - ``unmasking``: the digest of what opened the sum of masked updates, or None if no sum was opened (MASK-11).
     - ``validators``: the validators that certify this block. ``configured_at`` is the height of the block that
       appointed them, or 0 for the genesis (CHAIN-17).
@@ -214,6 +215,7 @@ class Header:
     rule: str = ""
     optimizer: OptimizerState = OptimizerState()
     model_step: Digest | None = None
+    rule_state: tuple[Digest, ...] = ()
     unmasking: Digest | None = None
     validators: tuple[Key, ...] = ()
     configured_at: U64 = 0
@@ -226,8 +228,8 @@ class Header:
 
     @property
     def vectors(self) -> tuple[bytes, ...]:
-        """The digests of the model, the moments and the residual. The next model is computed from these vectors."""
-        return self.model, *self.optimizer.vectors
+        """The digests of the model, and of all other vectors from which the next model is computed."""
+        return self.model, *self.optimizer.vectors, *self.rule_state
 
 
 @dataclasses.dataclass(frozen=True)
@@ -316,7 +318,9 @@ class Block:
         used = [item for item in self.body.decisions if item.is_aggregated]
         shares = tuple(item.share for item in used)
         treatments = tuple(item.treatment for item in used)
-        return RoundResult(header.model, header.optimizer, header.rule, shares, treatments, header.model_step)
+        return RoundResult(
+            header.model, header.optimizer, header.rule, shares, treatments, header.model_step, header.rule_state
+        )
 
     @property
     def rejected(self) -> tuple[Decision, ...]:

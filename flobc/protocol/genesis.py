@@ -313,7 +313,7 @@ def validate_admission(params: ChainParams, members: int) -> None:
         )
     if admission.operator is not None:
         _validate_key("operator", admission.operator, "genesis")
-    if params.scoring.mode == "joint" and admission.max_trainers > MAX_JOINT_TRAINERS:
+    if params.scoring.has_phase and admission.max_trainers > MAX_JOINT_TRAINERS:
         raise UsageError(
             f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
             f"{admission.max_trainers}; lower it, or choose --scoring alone."

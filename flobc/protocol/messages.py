@@ -58,11 +58,11 @@ class Treatment(enum.IntEnum):
     SHORTENED = 2
     """The update was scaled down: by the limit for norms, by the backstop, or by the rule itself."""
     REWEIGHTED = 3
-    """The update got a new weight, which depends on its distance from the other updates."""
+    """The update got a new weight, from its distance to the other updates or from a plug-in."""
     PER_COORDINATE = 4
     """The rule chose among the updates for each coordinate, so no single factor describes the update's part."""
     LEFT_OUT = 5
-    """The update was too far from the other updates."""
+    """The update was too far from the other updates, or a plug-in gave it no weight."""
     TOO_LONG = 6
     """The update was left out before any distance was computed (AGG-31)."""
     UNDISCLOSED = 7
@@ -129,6 +129,7 @@ class UpdateHeader(Signed):
     - ``payload_root``: the Merkle root over the chunks.
     - ``updates``: how many updates the trainer has published on this chain, including this one (PRIV-16).
     - ``masking``: None unless the chain has secure aggregation. Then ``norm`` is 0.
+    - ``loss``: the mean training loss in 1e-6, if the chain publishes it and the task gives it (PRIV-20).
     """
 
     SENDER = "trainer"
@@ -144,6 +145,7 @@ class UpdateHeader(Signed):
     size_bytes: U64
     updates: U32 = 1
     masking: MaskedFields | None = None
+    loss: I64 | None = None
     signature: Signature = NO_SIGNATURE
 
     @functools.cached_property
@@ -298,8 +300,8 @@ class RoundResult:
     """The parts of a block that follow from aggregating the round's updates (ROUND-13).
 
     ``rule`` names the rule that ran; it is empty if the round had no update to aggregate. ``shares`` and ``treatments``
-    have one item for each accepted update of positive weight, in log order (AGG-32). ``model_step`` is as in a block's
-    header.
+    have one item for each accepted update of positive weight, in log order (AGG-32). ``model_step`` and ``rule_state``
+    are as in a block's header.
     """
 
     model: Digest
@@ -308,6 +310,7 @@ class RoundResult:
     shares: tuple[U32, ...] = ()
     treatments: tuple[Treatment, ...] = ()
     model_step: Digest | None = None
+    rule_state: tuple[Digest, ...] = ()
 
 
 @dataclasses.dataclass(frozen=True)

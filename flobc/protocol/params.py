@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 from flobc.protocol.encoding import U8, U32, U64, Key
 from flobc.protocol.parameter_fields import CODECS, PPM, WITH_NOISE, CodecName, Condition, declare, unless, when
+from flobc.protocol.plugin_rules import PinnedRule, parse_pinned
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import AgreedSize, TrustParams, WeightParams
 
@@ -50,6 +51,9 @@ MAX_MASKING_TRAINERS = 64
 """Most trainers with secure aggregation. A validator's shares take 32 bytes for each pair, in one record (WIRE-11)."""
 MAX_MASKING_VALIDATORS = 32
 """Most validators with secure aggregation. Each takes 32 bytes of every header in a batch of votes (WIRE-11)."""
+SCORINGS = ("joint", "alone", "none")
+MAX_PLUGIN_SCORE = 2_000 * PPM
+"""Limit for the size of a plug-in's score, which must fit into 32 bits."""
 _MAX_U32 = 2**32 - 1
 
 
@@ -61,16 +65,18 @@ class ScoringParams:
     - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Validators
       multiply an update by 2^-``probe_shift`` before they score it.
     - ``none``: validators only check that payloads are well formed.
+    - A plug-in: all together, by a user's function (JOINT-11).
 
     ``known_to_differ`` are the trainers whose trust joint scoring never lowers, in ascending order of key (TRUST-25).
     """
 
-    mode: Literal["joint", "alone", "none"] = declare(
+    mode: str = declare(
         "joint",
         "how updates are judged; joint: together, in the round's model; alone: each by itself, as in the "
         "paper; none: not at all",
         name="scoring",
-        choices=("joint", "alone", "none"),
+        choices=SCORINGS,
+        takes_plugin=True,
     )
     # Three sites with rotated images, which one validator of four knows, need all of it (ADR 44).
     lone_validator_ppm: U32 = declare(
@@ -134,6 +140,16 @@ class ScoringParams:
         read_if=(when("scoring", "alone"),),
     )
     known_to_differ: tuple[Key, ...] = ()
+
+    @property
+    def is_plugin(self) -> bool:
+        """Whether a user's function gives the scores."""
+        return self.mode not in SCORINGS
+
+    @property
+    def has_phase(self) -> bool:
+        """Whether validators score in a phase of its own, when a round has all its updates (JOINT-1)."""
+        return self.mode == "joint" or self.is_plugin
 
 
 @dataclass(frozen=True)
@@ -348,6 +364,16 @@ class ChainParams:
     secure_aggregation: bool = declare(
         False, "mask updates, so that only their sum can be read; then no update is scored"
     )
+    publish_loss: bool = declare(
+        False, "let each update state its mean training loss, for a plug-in; anyone can read it", is_rare=True
+    )
+
+
+def list_plugin_rules(params: ChainParams) -> list[PinnedRule]:
+    """Return those of a chain's rules that are not shipped."""
+    sync = params.sync
+    names = (sync.selection, sync.scheme, params.scoring.mode, params.aggregation.rule, params.trust.policy)
+    return [rule for name in names if (rule := parse_pinned(name)) is not None]
 
 
 def set_sizes(params: ChainParams, sizes: Mapping[bytes, int]) -> ChainParams:

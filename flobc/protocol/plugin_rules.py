@@ -1,8 +1,9 @@
 """Rules that are not part of FLoBC: how params name them, and how the protocol calls them (CHAIN-32, CHAIN-33).
 
-**Theory of operation.** An aggregation rule, a trust policy or a synchronisation scheme can be a user's function. The
-params then hold its *pinned name*, ``module:object:key=value#DIGEST``, with the digest of its code. So a name means the
-same function on every node, and whether params are valid never depends on the code that a node has.
+**Theory of operation.** The selection of trainers, the synchronisation scheme, the score, the aggregation rule and the
+trust policy can each be a user's function of a ``Context``. The params then hold its *pinned name*,
+``module:object:key=value#DIGEST``, with the digest of its code. So a name means the same function on every node, and
+whether params are valid never depends on the code that a node has.
 
 The protocol imports nothing. The program sets a loader for each rule whose code the user has allowed.
 A function is requested when a result depends on it, so commands that only show a chain mostly need none.
@@ -14,12 +15,16 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from flobc.errors import LocalProtocolError, UsageError, describe_origin
+from flobc.errors import FlobcError, LocalProtocolError, UsageError, describe_origin
 
 # A message tells users to type the module's name, so it must mean nothing to a shell. The folder is not shown.
 _PINNED = re.compile(r"(?P<source>([^#:]*/)?[\w.-]+:[\w.]+)(:(?P<arguments>[^#]+))?#(?P<digest>[0-9a-f]{64})")
 MAX_NAME_BYTES = 320
 """A rule's name is in each header, and in each ready, which must fit into a log record beside the shares (WIRE-11)."""
+MAX_STATE_BYTES = 1 << 21
+"""Limit for the state of a rule that runs on the log. Three of them are part of each checkpoint, which has 16 MiB."""
+PROGRAM = "__main__"
+"""The module in the name of a rule that a program gave as a function."""
 
 
 class PinnedRule(NamedTuple):
@@ -42,10 +47,18 @@ def parse_pinned(name: object) -> PinnedRule | None:
     return None if match is None else PinnedRule(match["source"], match["arguments"] or "", match["digest"])
 
 
-Loader = Callable[[PinnedRule], Callable[..., Any]]
+Plugin = Callable[[Any, bytes, str], tuple[Any, bytes]]
+"""Gets a context, an encoded state, and the name of the rule that owns it. Returns the result and the new state."""
+Loader = Callable[[PinnedRule], Plugin]
 """Returns a rule's function with its arguments. It raises UsageError if the code has another digest."""
+
 _loaders: dict[str, Loader] = {}
-_functions: dict[str, Callable[..., Any]] = {}
+_functions: dict[str, Plugin] = {}
+
+
+def set_function(name: str, plugin: Plugin) -> None:
+    """Allow the rule with this pinned name, which a program has given as a function."""
+    _functions[name] = plugin
 
 
 def set_loader(source: str, loader: Loader) -> None:
@@ -58,13 +71,18 @@ def _strip_folder(source: str) -> str:
     return source.rpartition("/")[2].replace(".py:", ":")
 
 
-def get_function(name: str) -> Callable[..., Any]:
+def get_function(name: str) -> Plugin:
     """Return the function of a pinned name. **Raises** UsageError if its code is not allowed, or differs."""
     if name not in _functions:
         rule = parse_pinned(name)
         if rule is None:
             raise LocalProtocolError("CHAIN-32", "a shipped rule or a pinned name", name)
         source = _strip_folder(rule.source)
+        if source.startswith(f"{PROGRAM}:"):
+            raise UsageError(
+                f"This needs the chain's rule {source.partition(':')[2]} (digest {rule.digest[:12]}), which a Python "
+                "program gave as a function; give it unchanged to flobc.run, or to flobc.verify as allow_rules."
+            )
         if source not in _loaders:
             raise UsageError(
                 f"This needs the chain's rule {source} (digest {rule.digest[:12]}), which is not part of FLoBC; get "
@@ -74,13 +92,27 @@ def get_function(name: str) -> Callable[..., Any]:
     return _functions[name]
 
 
-def call_rule(name: str, *inputs: object) -> Any:
-    """Return the result of the function with a pinned name. **Raises** UsageError if it is missing, or raises."""
+def call_rule(
+    name: str, context: object, state: bytes, max_bytes: int = MAX_STATE_BYTES, *, owner: str | None = None
+) -> tuple[Any, bytes]:
+    """Return the result of the function with a pinned name, and its new state (CHAIN-49).
+
+    With an ``owner``, the state is that rule's, and must not change.
+
+    **Raises** UsageError if the function is missing or raises, or if its state cannot be kept.
+    """
     function = get_function(name)
     try:
-        return function(*inputs)
+        result, changed = function(context, state, owner or name)
     except Exception as error:  # a user's code may raise anything
+        if isinstance(error, FlobcError) and not isinstance(error, UsageError):
+            raise  # the node's own trouble, such as a worker that died during ``context.evaluate``
         raise build_rule_error(name, f"failed with {describe_origin(error)}") from error
+    if owner is not None and not state.startswith(changed):
+        raise build_rule_error(name, "changed the state, which a score can only read, because validators differ")
+    if owner is None and len(changed) > max_bytes:
+        raise build_rule_error(name, f"has a state of {len(changed):,} bytes, but the limit is {max_bytes:,}")
+    return result, changed
 
 
 def build_rule_error(name: str, problem: str) -> UsageError:

@@ -23,16 +23,18 @@ time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from numbers import Integral
 
+from flobc.protocol.context import Context
 from flobc.protocol.parameter_fields import PPM, WITHOUT_NOISE, declare, unless, when
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
 """The names of the shipped schemes. ``_SCHEMES`` says what they do."""
 
+SELECTIONS = ("uniform",)
 UNBOUNDED_STALENESS = 2**31 - 1
 """A ``max_staleness`` that no chain reaches; it means "no limit"."""
 
@@ -56,6 +58,9 @@ class SyncParams:
     )
     participation_ppm: int = declare(
         PPM, "share of the trainers that is drawn for each round; the others rest", minimum=1, maximum=PPM
+    )
+    selection: str = declare(
+        "uniform", "rule that draws the trainers of a round", choices=SELECTIONS, takes_plugin=True
     )
     max_staleness: int = declare(
         4,
@@ -91,6 +96,11 @@ class SyncParams:
         is_rare=True,
         read_if=(when("sync", "bsp", "ssp"),),
     )
+
+    @property
+    def draws_samples(self) -> bool:
+        """Whether only the trainers that are drawn for a round may train in it (SYNC-17)."""
+        return self.participation_ppm < PPM or self.selection not in SELECTIONS
 
 
 _ONE = 1 << 16
@@ -136,7 +146,7 @@ def compute_worth(times_ms: Sequence[int], round_ms: int, max_staleness: int) ->
 
 @dataclass(frozen=True)
 class RoundView:
-    """All that a synchronisation scheme knows of the open round. Trainers are in ascending order of keys.
+    """All that decides when the open round closes. Trainers are in ascending order of keys.
 
     Attributes:
         active: The public keys of the trainers that the round can wait for. Absent ones are not among them.
@@ -149,6 +159,8 @@ class RoundView:
             the round.
         arrivals_ms: How long the first update of each trainer in the last block took to arrive; only for ``adaptive``
             and plug-ins.
+        known: The other values of the scheme's context.
+        rule_state: The state of a plug-in when the round began.
     """
 
     active: tuple[bytes, ...]
@@ -158,45 +170,40 @@ class RoundView:
     decided_at_step: int = 0
     finished_at_step: int = 0
     arrivals_ms: tuple[int, ...] = ()
+    known: Mapping[str, object] = field(default_factory=dict, compare=False, repr=False)
+    rule_state: bytes = b""
 
 
 @dataclass(frozen=True)
 class SyncScheme:
     """What a scheme decides. Steps, timers and discounts are the same for all schemes.
 
-    - ``get_target``: returns for how many finished trainers the round waits, or None to wait for the deadline. The view
-      has at least one active trainer. A plug-in is such a function.
+    - ``get_target``: returns for how many finished trainers the round waits, or None to wait for the deadline. The
+      context has at least one active trainer. A plug-in is such a function, which the params name.
     - ``closing``: the reason that a block states if the target closed its round.
     - ``is_lockstep``: whether a trainer has only one update per base, which must not be late.
     - ``extends``: whether step 1 is an extension for the trainers that have not finished.
     - ``reads_arrivals``: whether ``get_target`` needs ``arrivals_ms``, which takes time to compute.
     """
 
-    get_target: Callable[[SyncParams, RoundView], int | None]
+    get_target: Callable[[Context], int | None] | None
     closing: str = "majority"
     is_lockstep: bool = False
     extends: bool = False
     reads_arrivals: bool = False
 
 
-def _wait_for_all(params: SyncParams, view: RoundView) -> int | None:
-    return None if params.barrier_only_at_timeout else len(view.active)
+def _wait_for_all(context: Context) -> int | None:
+    return None if context.params.barrier_only_at_timeout else len(context.active)
 
 
-def _wait_for_majority(params: SyncParams, view: RoundView) -> int:
-    return -(-len(view.active) * params.majority_ratio_ppm // PPM)
+def _wait_for_majority(context: Context) -> int:
+    return -(-len(context.active) * int(context.params.majority_ratio_ppm) // PPM)
 
 
-def _wait_for_fastest(params: SyncParams, view: RoundView) -> int:
-    return choose_target(view.arrivals_ms, _wait_for_majority(params, view), len(view.active), params.max_staleness)
-
-
-def _ask_plugin(params: SyncParams, view: RoundView) -> int | None:
-    target = call_rule(params.scheme, params, view)
-    if target is not None and not (isinstance(target, Integral) and 1 <= int(target) <= len(view.active)):
-        problem = f"returned {target!r}, not None or a whole number from 1 to {len(view.active)}"
-        raise build_rule_error(params.scheme, problem)
-    return None if target is None else int(target)
+def _wait_for_fastest(context: Context) -> int:
+    minimum = _wait_for_majority(context)
+    return choose_target(context.arrivals_ms, minimum, len(context.active), context.params.max_staleness)
 
 
 _SCHEMES = {
@@ -205,11 +212,11 @@ _SCHEMES = {
     "bap": SyncScheme(_wait_for_majority),
     "adaptive": SyncScheme(_wait_for_fastest, reads_arrivals=True),
 }
-_PLUGIN = SyncScheme(_ask_plugin, reads_arrivals=True)
+_PLUGIN = SyncScheme(None, reads_arrivals=True)
 
 
 def get_scheme(params: SyncParams) -> SyncScheme:
-    """Return the scheme that valid params name (SYNC-20). Only its ``get_target`` needs a plug-in's code."""
+    """Return the scheme that valid params name (SYNC-20). This needs no code of a plug-in."""
     return _SCHEMES.get(params.scheme, _PLUGIN)
 
 
@@ -283,7 +290,21 @@ def _has_enough(params: SyncParams, decided_updates: int) -> bool:
 
 def get_target(params: SyncParams, view: RoundView) -> int | None:
     """Return for how many finished trainers the round waits, or None if it closes only at a deadline."""
-    return get_scheme(params).get_target(params, view) if view.active else None
+    return ask_scheme(params, view)[0]
+
+
+def ask_scheme(params: SyncParams, view: RoundView) -> tuple[int | None, bytes]:
+    """Return the result of ``get_target``, and the state that a plug-in keeps if the round closes now (SYNC-20)."""
+    if not view.active:
+        return None, view.rule_state
+    context = Context(params=params, active=view.active, arrivals_ms=view.arrivals_ms, **view.known)
+    if (shipped := get_scheme(params).get_target) is not None:
+        return shipped(context), b""
+    target, state = call_rule(params.scheme, context, view.rule_state)
+    if target is not None and not (isinstance(target, Integral) and 1 <= int(target) <= len(view.active)):
+        problem = f"returned {target!r}, not None or a whole number from 1 to {len(view.active)}"
+        raise build_rule_error(params.scheme, problem)
+    return None if target is None else int(target), state
 
 
 def _is_count_reached(params: SyncParams, view: RoundView) -> bool:

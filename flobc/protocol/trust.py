@@ -147,37 +147,13 @@ class Reference:
 class TrustState:
     """The trust of every admitted trainer, in ascending order of keys.
 
-    ``references`` are median scores of earlier rounds. New scores are compared with them.
+    ``references`` are median scores of earlier rounds. New scores are compared with them. ``rule_state`` is the
+    state of a plug-in (CHAIN-49).
     """
 
     entries: dict[bytes, TrustEntry] = field(default_factory=dict)
     references: tuple[Reference, ...] = ()
-
-
-@dataclass(frozen=True)
-class Scored:
-    """One decided update: the input of the trust policy when a round closes.
-
-    Attributes:
-        trainer: The public key of its trainer.
-        base_height: The height of the model from which it was trained.
-        score: Its cosine (JOINT-10), or with scoring alone its relative improvement, in 1e-6 units,
-            within +-1,000,000.
-        discount: The staleness discount in 2^-16.
-        fault: Whether validators agreed on an objective fault in the payload.
-        accepted: Whether the update was not rejected.
-        used: Whether the update got a weight.
-        evidence: How far the update speaks for or against its trainer, in 1e-6 (JOINT-7).
-    """
-
-    trainer: bytes
-    base_height: int
-    score: int
-    discount: int
-    fault: bool
-    accepted: bool
-    used: bool
-    evidence: int = 0
+    rule_state: bytes = b""
 
 
 def build_entries(entries: Mapping[bytes, TrustEntry]) -> dict[bytes, TrustEntry]:

@@ -13,17 +13,17 @@ paper does, and ``none`` keeps all trainers equal.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from numbers import Integral
+from dataclasses import astuple, dataclass, replace
+from numbers import Real
 
 from flobc.errors import LocalProtocolError
+from flobc.protocol.context import Context, Lazy, Trainer, Update
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.protocol.trust import (
     INITIAL_TRUST,
     TRUST_ONE,
     Reference,
-    Scored,
     TrustEntry,
     TrustParams,
     TrustState,
@@ -49,21 +49,22 @@ _NEWCOMER_TRUST = 500_000
 class TrustPolicy:
     """What a trust policy decides.
 
-    - ``credit``: returns the state after a round, given the round's decided updates and its height.
+    - ``credit``: returns the new trust of the trainers whose trust changes. A plug-in is such a function, which the
+      params name. A float holds each number of millionths closely enough to get it back.
     - ``divides_whole``: whether all trust sums to ``TRUST_ONE``. If not, each trainer has a trust of its own, and
       newcomers are on probation.
     - ``newcomer_trust``: the trust of a newcomer on probation, if that is above the floor.
     - ``limits_weight``: whether trust above the initial value gives no more weight, and trust at the floor none.
     """
 
-    credit: Callable[[TrustParams, TrustState, Sequence[Scored], int], TrustState]
+    credit: Callable[[Context], Mapping[bytes, float]] | None
     divides_whole: bool = False
     newcomer_trust: int = 0
     limits_weight: bool = False
 
 
 def get_policy(params: TrustParams) -> TrustPolicy:
-    """Return the policy that valid params name (TRUST-24). Only its ``credit`` needs a plug-in's code."""
+    """Return the policy that valid params name (TRUST-24). This needs no code of a plug-in."""
     return _POLICIES.get(params.policy, _PLUGIN)
 
 
@@ -72,8 +73,8 @@ def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
     return get_policy(params).limits_weight and entry.trust <= params.floor < _NEWCOMER_TRUST
 
 
-def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
-    """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
+def apply_penalties(context: Context) -> dict[bytes, float]:
+    """Return the trust of a round's trainers under the policy ``penalty`` (TRUST-20).
 
     Evidence multiplies the trust, so small harm adds up and lost trust returns slowly. A missed round earns nothing.
     Trust above the initial value gives no more weight. It is a reserve, because an honest score can change its sign
@@ -81,77 +82,68 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
 
     **Source**: multiplicative weights with a fixed share; Herbster and Warmuth, Machine Learning 32, 1998.
     """
-    entries = dict(state.entries)
-    for trainer, result in _select_counted(results).items():
-        entry = entries[trainer]
+    params = context.params
+    changed = {}
+    for trainer, result in _select_counted(context.updates).items():
+        entry = context.trainers[trainer]
         if result.fault:
-            entries[trainer] = _penalise(params, entry)
+            changed[trainer] = _penalise(params, entry)
             continue
-        counted = min(entry.trust, INITIAL_TRUST)
+        counted = min(entry.trust_ppm, INITIAL_TRUST)
         # Near convergence the updates cancel, so about half of the honest gains are slightly negative for many rounds.
         # Against this recovery, lasting evidence e < 0 settles at the trust floor / (floor - e), not at the floor.
         recovery = params.floor * (INITIAL_TRUST - counted)
         # A crowd on probation fills its share of the weight with any trust above the floor, so its harm counts in full.
-        unit = INITIAL_TRUST if entry.probation and result.evidence < 0 else counted
-        trust = entry.trust + (result.evidence * unit + recovery) * EVIDENCE_RATE_PPM // PPM**2
-        entries[trainer] = _set_trust(params, entry, trust, _count_down(params, entry, result.used))
-    return TrustState(entries)
+        unit = INITIAL_TRUST if entry.probation and result.evidence_ppm < 0 else counted
+        trust = entry.trust_ppm + (result.evidence_ppm * unit + recovery) * EVIDENCE_RATE_PPM // PPM**2
+        changed[trainer] = trust / PPM
+    return changed
 
 
 def _set_trust(params: TrustParams, entry: TrustEntry, trust: int, probation: int) -> TrustEntry:
     return TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
 
 
-def _count_down(params: TrustParams, entry: TrustEntry, used: bool) -> int:
-    """Return the probation after an update. It begins again unless the update was used."""
-    return entry.probation and (entry.probation - 1 if used else params.probation_rounds)
+def _count_down(params: TrustParams, entry: TrustEntry, result: Update | None) -> int:
+    """Return the probation after a round. A fault begins it, and an unused update begins it again (TRUST-21)."""
+    if result is None:
+        return entry.probation
+    if result.fault:
+        return params.probation_rounds
+    return entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)
 
 
-def credit_members(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
-    """Return the trust of all trainers after a round (TRUST-12 to TRUST-18).
+def credit_members(context: Context) -> dict[bytes, float]:
+    """Return the trust of all trainers after a round under the policy ``flobc_plus`` (TRUST-12 to TRUST-18).
 
     All trust moves towards its initial value. Trainers with a decided update also gain or lose trust.
     """
-    counted = _select_counted(results)
+    params = context.params
+    references = [Reference(*numbers) for numbers in context.state.get("references", ())]
+    counted = _select_counted(context.updates)
     cohorts = _compute_cohorts(counted)
-    entries = {}
-    for trainer, entry in state.entries.items():
+    changed = {}
+    for trainer, entry in context.trainers.items():
         result = counted.get(trainer)
         if result is None:
-            entries[trainer] = _move(params, entry, credit=0, probation=entry.probation)
+            changed[trainer] = _move(params, entry, credit=0)
         elif result.fault:
-            entries[trainer] = _penalise(params, entry)
+            changed[trainer] = _penalise(params, entry)
         else:
-            credit = _compute_credit(params, state.references, cohorts, result)
-            entries[trainer] = _move(params, entry, credit, _count_down(params, entry, result.used))
-    return TrustState(entries, _update_references(params, state.references, cohorts, height))
+            changed[trainer] = _move(params, entry, _compute_credit(params, references, cohorts, result))
+    context.state["references"] = list(map(astuple, _update_references(params, references, cohorts, context.round)))
+    return changed
 
 
-def _add_scores(_params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
-    trust, heights = _read_shares(state)
-    for result in results:  # t_i <- max(t_i + score_i, 0) for every update in turn, then normalise
-        trust[result.trainer] = max(trust[result.trainer] + result.score * (TRUST_ONE // PPM), 0)
-    return build_shares(trust, heights)
+def _add_scores(context: Context) -> dict[bytes, float]:
+    trust = {key: trainer.trust_ppm for key, trainer in context.trainers.items()}
+    for result in context.updates:  # t_i <- max(t_i + score_i, 0) for every update in turn
+        trust[result.trainer] = max(trust[result.trainer] + result.score_ppm * (TRUST_ONE // PPM), 0)
+    return {key: value / PPM for key, value in trust.items()}
 
 
-def _keep_equal(_params: TrustParams, state: TrustState, _results: Sequence[Scored], _height: int) -> TrustState:
-    return state
-
-
-def _ask_plugin(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
-    """Return the trust that a plug-in computes. Floor, cap and probation apply as under ``penalty`` (TRUST-24)."""
-    counted = _select_counted(results)
-    changed = call_rule(params.policy, _read_shares(state)[0], tuple(counted.values()))
-    if not isinstance(changed, Mapping) or not changed.keys() <= state.entries.keys():
-        raise build_rule_error(params.policy, "did not return a dictionary whose keys are trainers")
-    entries = {}
-    for trainer, entry in state.entries.items():
-        trust = changed.get(trainer, entry.trust)
-        if not isinstance(trust, Integral):
-            raise build_rule_error(params.policy, f"returned the trust {trust!r}, not a whole number of millionths")
-        probation = _count_down(params, entry, counted[trainer].used) if trainer in counted else entry.probation
-        entries[trainer] = _set_trust(params, entry, int(trust), probation)
-    return TrustState(entries)
+def _keep_equal(_context: Context) -> dict[bytes, float]:
+    return {}
 
 
 _POLICIES = {
@@ -160,7 +152,7 @@ _POLICIES = {
     "flobc_plus": TrustPolicy(credit_members),
     "penalty": TrustPolicy(apply_penalties, newcomer_trust=_NEWCOMER_TRUST, limits_weight=True),
 }
-_PLUGIN = TrustPolicy(_ask_plugin, newcomer_trust=_NEWCOMER_TRUST)
+_PLUGIN = TrustPolicy(None, newcomer_trust=_NEWCOMER_TRUST)
 
 
 def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[bytes]) -> dict[bytes, int]:
@@ -182,44 +174,44 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     return trust
 
 
-def _select_counted(results: Sequence[Scored]) -> dict[bytes, Scored]:
+def _select_counted(results: Sequence[Update]) -> dict[bytes, Update]:
     """Return, for each trainer, the update that changes its trust.
 
     This is a faulty update if there is one, or else the used update, or else the rejected update with the lowest score.
 
     An accepted update that was not used (superseded, or a copy of another one) does not count at all.
     """
-    counted: dict[bytes, Scored] = {}
+    counted: dict[bytes, Update] = {}
     for result in sorted(results, key=_precedence):
         if result.fault or result.used or not result.accepted:
             counted.setdefault(result.trainer, result)
     return counted
 
 
-def _precedence(result: Scored) -> tuple[bytes, bool, bool, int, int]:
-    return (result.trainer, not result.fault, not result.used, result.score, result.base_height)
+def _precedence(result: Update) -> tuple[bytes, bool, bool, int, int]:
+    return (result.trainer, not result.fault, not result.used, result.score_ppm, result.base_height)
 
 
-def _compute_cohorts(counted: Mapping[bytes, Scored]) -> dict[int, Reference]:
+def _compute_cohorts(counted: Mapping[bytes, Update]) -> dict[int, Reference]:
     """Return, for each base, the lower median score of this round's updates. Faulty updates are left out."""
     scores: dict[int, list[int]] = {}
     for result in counted.values():
         if not result.fault:
-            scores.setdefault(result.base_height, []).append(result.score)
+            scores.setdefault(result.base_height, []).append(result.score_ppm)
     return {base: Reference(base, compute_lower_median(scores[base]), len(scores[base])) for base in sorted(scores)}
 
 
 def _compute_credit(
-    params: TrustParams, references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Scored
+    params: TrustParams, references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Update
 ) -> int:
     reference = _get_reference(references, cohorts, result)
-    distance = max(-params.credit_cap, min(params.credit_cap, result.score - reference))
+    distance = max(-params.credit_cap, min(params.credit_cap, result.score_ppm - reference))
     if not result.used:
         distance = min(distance, 0)
     return (distance * result.discount) >> _DISCOUNT_BITS
 
 
-def _get_reference(references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Scored) -> int:
+def _get_reference(references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Update) -> int:
     """Return the score with which the score of ``result`` is compared (TRUST-14).
 
     It is this round's median for the update's base. If too few updates have this base, it is the earlier median for the
@@ -232,7 +224,7 @@ def _get_reference(references: Sequence[Reference], cohorts: Mapping[int, Refere
         if reference.base_height == result.base_height and reference.size >= _COHORT:
             return reference.median
     # Without any median to compare with, the credit is 0.
-    return _running_median(references) if references else result.score
+    return _running_median(references) if references else result.score_ppm
 
 
 def _running_median(references: Sequence[Reference]) -> int:
@@ -265,17 +257,15 @@ def _update_references(
     return tuple(kept[base_height] for base_height in sorted(kept))
 
 
-def _penalise(params: TrustParams, entry: TrustEntry) -> TrustEntry:
-    lost = (entry.trust - params.floor) * params.fault_penalty_ppm // PPM
-    return TrustEntry(entry.trust - lost, params.probation_rounds, entry.admitted_height)
+def _penalise(params: TrustParams, entry: Trainer) -> float:
+    lost = (entry.trust_ppm - params.floor) * params.fault_penalty_ppm // PPM
+    return (entry.trust_ppm - lost) / PPM
 
 
-def _move(params: TrustParams, entry: TrustEntry, credit: int, probation: int) -> TrustEntry:
-    step = (INITIAL_TRUST - entry.trust) * params.decay_ppm // PPM + credit * params.rate_ppm // PPM
+def _move(params: TrustParams, entry: Trainer, credit: int) -> float:
+    step = (INITIAL_TRUST - entry.trust_ppm) * params.decay_ppm // PPM + credit * params.rate_ppm // PPM
     # On probation, trust can fall but not rise. So a trainer gains no trust by waiting or by a single good update.
-    ceiling = entry.trust if entry.probation else params.cap
-    trust = max(params.floor, min(ceiling, entry.trust + step))
-    return TrustEntry(trust, probation, entry.admitted_height)
+    return (entry.trust_ppm + (min(step, 0) if entry.probation else step)) / PPM
 
 
 def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -> TrustState:
@@ -288,7 +278,7 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
     policy = get_policy(params)
     if not policy.divides_whole:
         newcomer = TrustEntry(max(params.floor, policy.newcomer_trust), params.probation_rounds, height)
-        return TrustState(build_entries({**state.entries, trainer: newcomer}), state.references)
+        return replace(state, entries=build_entries({**state.entries, trainer: newcomer}))
     trust, heights = _read_shares(state)
     heights[trainer] = height
     if policy.credit is _keep_equal:
@@ -321,7 +311,7 @@ def carry(
             key: _set_trust(params, entry, entry.trust, min(entry.probation, params.probation_rounds))
             for key, entry in staying.items()
         }
-        state = TrustState(build_entries(limited), state.references)
+        state = replace(state, entries=build_entries(limited))
     elif len(staying) < len(state.entries):
         state = build_shares(*_read_shares(TrustState(staying)))
     for trainer in sorted(set(trainers).difference(staying)):
@@ -329,16 +319,44 @@ def carry(
     return state
 
 
-def credit(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+def credit(
+    params: TrustParams, state: TrustState, results: Sequence[Update], height: int, **known: object
+) -> TrustState:
     """Return the trust state after a round. The round closed at ``height`` and decided the updates in ``results``.
 
     ``flobc`` credits every update in the given order. ``flobc_plus`` and ``penalty`` credit one update per trainer, and
-    the order does not matter.
+    the order does not matter. ``known`` has what else the chain knows for the policy's context.
 
     **Raises** LocalProtocolError (TRUST-3) if a result's trainer is not admitted.
     """
     _require_admitted(state, [result.trainer for result in results])
-    return get_policy(params).credit(params, state, results, height)
+    trainers = Lazy(lambda: {key: Trainer(entry.trust, entry.probation) for key, entry in state.entries.items()})
+    context = Context(round=height, updates=results, params=params, **{"trainers": trainers, **known})
+    changed, state = _ask_policy(params, state, context)
+    trust, heights = _read_shares(state)
+    trust |= {trainer: round(value * PPM) for trainer, value in changed.items()}
+    if get_policy(params).divides_whole:
+        return build_shares(trust, heights) if changed else state
+    counted = _select_counted(results)
+    entries = dict(state.entries)
+    for key in changed.keys() | counted.keys():
+        entries[key] = _set_trust(params, entries[key], trust[key], _count_down(params, entries[key], counted.get(key)))
+    return replace(state, entries=entries)
+
+
+def _ask_policy(params: TrustParams, state: TrustState, context: Context) -> tuple[Mapping[bytes, float], TrustState]:
+    """Return a policy's result, and the state with what the policy keeps (TRUST-24). **Raises** UsageError."""
+    if (shipped := get_policy(params).credit) is not None:
+        context.state["references"] = list(map(astuple, state.references))
+        changed = shipped(context)
+        return changed, replace(state, references=tuple(Reference(*each) for each in context.state["references"]))
+    result, rule_state = call_rule(params.policy, context, state.rule_state)
+    if not isinstance(result, Mapping) or not result.keys() <= state.entries.keys():
+        raise build_rule_error(params.policy, "did not return a dictionary whose keys are trainers")
+    for trust in result.values():
+        if not (isinstance(trust, Real) and abs(float(trust)) < TRUST_ONE):
+            raise build_rule_error(params.policy, f"returned the trust {trust!r}, not a number such as 1 or 0.5")
+    return {key: float(trust) for key, trust in result.items()}, replace(state, rule_state=rule_state)
 
 
 def effective_trust(params: TrustParams, state: TrustState, trainers: Sequence[bytes]) -> dict[bytes, int]:

@@ -22,6 +22,7 @@ from flobc.protocol.params import (
     MAX_VALIDATORS,
     MIN_MASKED_UPDATES,
     ChainParams,
+    list_plugin_rules,
 )
 from flobc.protocol.secret_sharing import SCALAR_BYTES
 
@@ -68,10 +69,14 @@ def validate_protection_change(before: ChainParams, after: ChainParams, validato
 
 
 def validate_protection(params: ChainParams, validators: int | None = None) -> None:
-    """Check that nothing in a chain with secure aggregation needs single updates, or weakens its masks (MASK-1).
+    """Check that nothing weakens a chain's masks or noise, or needs the updates that they hide (MASK-1, PRIV-20).
 
     ``validators`` is their number, if it is known. **Raises** UsageError.
     """
+    if params.publish_loss and params.privacy.noise:
+        raise UsageError("No noise protects a training loss; leave out publish_loss, or differential privacy.")
+    if params.publish_loss and not list_plugin_rules(params):
+        raise UsageError("Only a plug-in rule reads the trainers' losses; leave out publish_loss.")
     if not params.secure_aggregation:
         return
     sync = params.sync
@@ -88,6 +93,7 @@ def validate_protection(params: ChainParams, validators: int | None = None) -> N
         (sync.scheme == "bsp", "--sync bsp", one_base),
         (not sync.late_at_full_weight, "--no-late-at-full-weight", one_base),
         (sync.participation_ppm == PPM, "--participation 100%", "because sums of changing samples reveal updates"),
+        (sync.selection == "uniform", "--selection uniform", "because sums of changing samples reveal updates"),
         (params.admission.mode != "open", "an --admission other than open", "because one party could fill a sum"),
         (
             sync.min_updates >= MIN_MASKED_UPDATES,

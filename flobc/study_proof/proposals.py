@@ -12,12 +12,11 @@ from flobc.errors import PACKAGES
 from flobc.learning.data.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name, validate_paths
 from flobc.learning.task_api.train_settings import BUDGET_NAME, decode_train_settings
 from flobc.learning.user_code.importing import compute_listing_digest
-from flobc.learning.user_code.plugins import list_plugin_rules
 from flobc.learning.user_code.task_code import PROJECT
 from flobc.learning.user_code.task_names import SCRIPT, shipped_names, split_flower_name, split_script_name
 from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import is_trust_by_evidence, omit_agreements, set_sizes
+from flobc.protocol.params import is_trust_by_evidence, list_plugin_rules, omit_agreements, set_sizes
 from flobc.protocol.update_protection import (
     MASKED,
     get_protection,

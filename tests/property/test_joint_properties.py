@@ -5,6 +5,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flobc.protocol.context import Update
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     LOSS_UNIT_BITS,
@@ -19,7 +20,7 @@ from flobc.protocol.joint_scoring import (
 from flobc.protocol.messages import Measurement
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ScoringParams
-from flobc.protocol.trust import INITIAL_TRUST, Scored, TrustEntry, TrustParams, TrustState
+from flobc.protocol.trust import INITIAL_TRUST, TrustEntry, TrustParams, TrustState
 from flobc.protocol.trust_policies import credit, effective_trust
 
 UPDATES = 5
@@ -125,7 +126,7 @@ def test_a_validator_blames_fewer_than_half_of_the_trainers(scores, lengths):
 
 
 def move(entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: bool = True) -> TrustEntry:
-    result = Scored(TRAINER, 0, 0, 65536, fault, accepted=used, used=used, evidence=evidence)
+    result = Update(TRAINER, 0, 0, 65536, fault, accepted=used, used=used, evidence_ppm=evidence)
     return credit(PENALTY, TrustState({TRAINER: entry}), [result], 1).entries[TRAINER]
 
 

@@ -3,7 +3,8 @@ import itertools
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Scored, TrustParams, compute_shares
+from flobc.protocol.context import Update
+from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, TrustParams, compute_shares
 from flobc.protocol.trust_policies import admit, admit_genesis, credit, effective_trust
 from tests.support.settings import SIMPLE
 from tests.support.trust_simulation import KINDS, key_of, play
@@ -31,7 +32,7 @@ def results_of(draw, trainers, height):
     fault = draw(st.booleans())
     accepted = not fault and draw(st.booleans())
     staleness = draw(st.integers(0, min(height, 6)))
-    return Scored(
+    return Update(
         trainer=draw(st.sampled_from(trainers)),
         base_height=height - staleness,
         score=-1_000_000 if fault else draw(st.integers(-1_000_000, 1_000_000)),

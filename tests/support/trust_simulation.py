@@ -8,7 +8,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 
-from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Scored, TrustParams, TrustState
+from flobc.protocol.context import Update
+from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, TrustParams, TrustState
 from flobc.protocol.trust_policies import admit, admit_genesis, credit
 
 ROUNDS = 30
@@ -53,7 +54,7 @@ def gain_at(base_height: int) -> int:
     return 10_000 + 390_000 * 85**base_height // 100**base_height
 
 
-def play_round(state: TrustState, height: int, rng: random.Random) -> list[Scored]:
+def play_round(state: TrustState, height: int, rng: random.Random) -> list[Update]:
     results = []
     for kind in KINDS:
         if key_of(kind) not in state.entries or height >= kind.leaves_at or height % kind.every:
@@ -65,7 +66,7 @@ def play_round(state: TrustState, height: int, rng: random.Random) -> list[Score
         accepted = score >= -ACCEPT_TOLERANCE
         staleness = height - base_height
         results.append(
-            Scored(
+            Update(
                 key_of(kind),
                 base_height,
                 score,

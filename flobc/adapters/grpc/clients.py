@@ -95,6 +95,7 @@ def require_block_layout(data: bytes) -> None:
     walk.skip(walk.count() * DIGEST_BYTES)
     walk.skip_optional(DIGEST_BYTES)  # the residual
     walk.skip_optional(DIGEST_BYTES)  # the step
+    walk.skip(walk.count() * DIGEST_BYTES)  # the state of a plug-in
     walk.skip_optional(DIGEST_BYTES)  # what opened a masked sum
     walk.skip(walk.count() * DIGEST_BYTES)  # the validators
     walk.skip(8)
@@ -111,6 +112,7 @@ def require_block_layout(data: bytes) -> None:
             if walk.is_present():
                 walk.skip(walk.count() * DIGEST_BYTES)  # the share digests
                 walk.skip(walk.count() * 8)  # the peaks
+            walk.skip_optional(8)  # the loss
             walk.skip(SIGNATURE_BYTES)
     votes = walk.count() if headers == decisions else -1
     counted = int.from_bytes(data[NUM_DECISIONS_AT : NUM_DECISIONS_AT + 4], "big")

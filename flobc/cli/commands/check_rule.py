@@ -13,7 +13,12 @@ from flobc.research.experiments import rule_check
 
 @command(example="check-rule mine:bulyan:f=2")
 @argument("rule", text("a rule", metavar="RULE"))
-@option("--kind", choice("aggregator", "trust", "sync"), "the parameter that the rule is for", default="aggregator")
+@option(
+    "--kind",
+    choice("aggregator", "trust", "sync", "selection"),
+    "the parameter that the rule is for",
+    default="aggregator",
+)
 def check_rule(rule: str, kind: str, console: Console) -> None:
     """Check whether your own rule gives the same bits in other processes, with threads, and on older processors.
 

@@ -15,9 +15,6 @@ from flobc.learning.tasks import get_task, shipped_names
 from flobc.learning.user_code.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
 from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values
-from flobc.protocol.params import RULES
-from flobc.protocol.sync_schemes import SCHEMES
-from flobc.protocol.trust import POLICIES
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.research.attacks.registry import ATTACKS
 
@@ -69,8 +66,9 @@ def attacks(console: Console) -> None:
 
 @listing.command()
 def rules(console: Console) -> None:
-    """List the shipped aggregation rules, trust policies and schemes, and those of installed packages."""
-    _list_plugins(console, {"aggregator": RULES, "trust": POLICIES, "sync": SCHEMES}, RULE_GROUP)
+    """List the shipped rules of each kind, and those of installed packages."""
+    shipped = {name: item.declared.choices for name, item in PARAMETERS.items() if item.declared.takes_plugin}
+    _list_plugins(console, shipped, RULE_GROUP)
 
 
 def _list_plugins(console: Console, shipped: Mapping[str, Collection[str]], group: str) -> None:

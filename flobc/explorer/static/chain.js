@@ -73,7 +73,7 @@ export function readHeader(hex) {
     backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(), summary: reader.digest(),
     rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
     residual: reader.u8() ? reader.digest() : null, model_step: reader.u8() ? reader.digest() : "none",
-    unmasking: reader.u8() ? reader.digest() : null,
+    rule_state: reader.digests(), unmasking: reader.u8() ? reader.digest() : null,
     validators: reader.digests(), configured_at: reader.u64(), next_validators: reader.u8() ? reader.digests() : null,
   };
   return header.next_validators === null ? reader.end(header) : header; // the next params follow; pages show none

@@ -13,21 +13,30 @@ from __future__ import annotations
 
 import inspect
 import math
+import re
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from flobc.errors import UsageError
-from flobc.learning.user_code.importing import Code, find_code, import_current
-from flobc.protocol.params import ChainParams
-from flobc.protocol.plugin_rules import MAX_NAME_BYTES, PinnedRule, get_function, parse_pinned, set_loader
+from flobc.learning.user_code.importing import Code, find_code, import_current, import_object
+from flobc.protocol.context import Context
+from flobc.protocol.params import ChainParams, list_plugin_rules
+from flobc.protocol.plugin_rules import (
+    MAX_NAME_BYTES,
+    PROGRAM,
+    PinnedRule,
+    Plugin,
+    get_function,
+    parse_pinned,
+    set_function,
+    set_loader,
+)
 from flobc.text.did_you_mean import suggest
 
 ATTACK_GROUP = "flobc.attacks"
 RULE_GROUP = "flobc.rules"
-RULE_INPUTS = 2
-"""The function of every kind of rule gets this many positional arguments. All others are the user's."""
 ALLOW_VARIABLE = "FLOBC_ALLOW_RULES"
 _TYPES: dict[str, type] = {"int": int, "float": float, "bool": bool, "str": str}
 
@@ -81,8 +90,11 @@ def require_code(source: str, directory: Path | None = None) -> Code:
 
 
 def load_plugin(source: str) -> Any:
-    """Import and return ``module:object``. **Raises** UsageError."""
-    return import_current(source, require_code(source))
+    """Import and return ``module:object``. The module ``__main__`` is the running program. **Raises** UsageError."""
+    module, _, name = source.partition(":")
+    return (
+        import_object(module, name, Path.cwd()) if module == PROGRAM else import_current(source, require_code(source))
+    )
 
 
 def read_arguments(
@@ -105,7 +117,8 @@ def read_arguments(
     try:
         signature.bind(*[None] * inputs, **values)
     except TypeError as error:
-        raise UsageError(f"The {what} cannot be called ({error}); see `flobc docs plugins`.") from error
+        given = " with a context" if inputs else ""
+        raise UsageError(f"The {what} cannot be called{given} ({error}); see `flobc docs plugins`.") from error
     return values
 
 
@@ -150,6 +163,17 @@ def pin_rule(text: str) -> str:
     return pinned
 
 
+def pin_function(function: Callable[..., Any]) -> str:
+    """Return the pinned name of a rule that a program gives as a function, and allow it. **Raises** UsageError."""
+    from flobc.learning.user_code import function_digest  # noqa: PLC0415 - no service needs it
+
+    name = re.sub(r"\W", "", function_digest.find_function(function).__name__, flags=re.ASCII) or "rule"
+    plugin = _bind(function, name, "")
+    pinned = str(PinnedRule(f"{PROGRAM}:{name}", "", function_digest.compute_function_digest(function).hex()))
+    set_function(pinned, plugin)
+    return pinned
+
+
 def allow_rules(names: Iterable[str]) -> None:
     """Let this process import these rules if a chain names them with the digest that their code has here.
 
@@ -158,12 +182,6 @@ def allow_rules(names: Iterable[str]) -> None:
     for name in filter(None, map(str.strip, names)):
         source = find_source(split_arguments(name)[0], RULE_GROUP, "rule")
         set_loader(source, partial(_load_rule, source, Path.cwd()))
-
-
-def list_plugin_rules(params: ChainParams) -> list[PinnedRule]:
-    """Return those of the scheme, the trust policy and the aggregation rule that are not shipped."""
-    names = (params.sync.scheme, params.trust.policy, params.aggregation.rule)
-    return [rule for name in names if (rule := parse_pinned(name)) is not None]
 
 
 def require_rules(params: ChainParams) -> None:
@@ -178,7 +196,7 @@ def load_own_rules(params: ChainParams) -> None:
     require_rules(params)
 
 
-def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Callable[..., Any]:
+def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Plugin:
     code = require_code(source, directory)
     digest = code.compute_digest().hex()
     if digest != rule.digest:
@@ -186,7 +204,20 @@ def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Callable[..., 
             f"The code or the requirements of the rule {source} differ from the chain's (digest {digest[:12]} here, "
             f"{rule.digest[:12]} in the chain); use the files with which the chain was made."
         )
-    function = import_current(source, code)
+    return _bind(import_current(source, code), source, rule.arguments)
+
+
+def _bind(function: object, source: str, arguments: str) -> Plugin:
+    """Return a function with its arguments, in the form in which the protocol calls it. **Raises** UsageError."""
+    from flobc.learning.user_code.rule_state import decode_state, encode_state  # noqa: PLC0415 - few chains need it
+
     if inspect.isclass(function) or not callable(function):
         raise UsageError(f"The rule {source} is not a function; see `flobc docs plugins`.")
-    return partial(function, **read_arguments(rule.arguments, function, f"rule {source}", inputs=RULE_INPUTS))
+    values = read_arguments(arguments, function, f"rule {source}", inputs=1)
+
+    def call(context: Context, state: bytes, owner: str) -> tuple[Any, bytes]:
+        context.state = decode_state(owner, state)
+        result = function(context, **values)
+        return result, encode_state(owner, context.state)
+
+    return call

@@ -11,7 +11,7 @@ four kinds of rules:
 - All other rules compare whole updates by their inner products (``geometric_median_and_clipping.py``). They derive new
   weights from the inner products, and then take the mean.
 
-``_RULES`` has the steps of each rule. A plug-in takes the place of the last step: it gets all updates as one matrix.
+``_RULES`` has the function of each rule. Like a plug-in, it returns either its result or new weights.
 
 All validators must compute the same bytes. Therefore no rule depends on the order of the updates or the number of
 threads, and ties are broken by the updates' digests. If a round has too few updates for its rule, the clipped mean is
@@ -25,8 +25,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-
-import numpy as np
+from typing import NamedTuple
 
 from flobc.errors import LocalProtocolError
 from flobc.numerics.aggregation.excess import compute_excess
@@ -64,20 +63,20 @@ class RuleResult:
 
 _Ties = Sequence[tuple[bytes, int]]
 """The digest and the position of each row's update. They decide between updates that a rule finds equal."""
-_Reweigh = Callable[[RuleSpec, UpdateRows, Sequence[int], _Ties], list[int]]
-_Combine = Callable[[RuleSpec, Float32s, UpdateRows, _Ties], Float32s | None]
 
 
-@dataclass(frozen=True)
-class _Steps:
-    """The steps of a rule, in their order.
+class _Round(NamedTuple):
+    """What a rule gets here. Unlike the matrix of a plug-in's context, ``rows`` are read chunk by chunk."""
 
-    - ``reweigh``: returns new weights from the updates and their norms.
-    - ``combine``: returns the model plus the aggregate, or None if there are too few updates after all.
-    """
+    rule: RuleSpec
+    model: Float32s
+    rows: UpdateRows
+    norms: Sequence[int]
+    ties: _Ties
 
-    reweigh: _Reweigh | None = None
-    combine: _Combine = lambda _, model, rows, _ties: mean_of_rows(model, rows)
+
+_Rule = Callable[[_Round], Float32s | list[int] | None]
+"""Returns the model plus the aggregate, or a new weight for each row, or None if there are too few updates."""
 
 
 def apply_rule(
@@ -112,39 +111,43 @@ def apply_rule(
     mixture = mix_by_norms(rule, weights, discounts, norms, clips)
     arrange = partial(tabulate, layout=layout, clips_statistics=rule.clips_statistics)
     rows = arrange(updates, mixture.weights, mixture.discounts)
-    steps = _get_steps(mixture.name)
     ties = [(keys[at] if keys else b"", at) for at in rows.positions]
-    if steps.reweigh is not None:
-        rule = deduct_far(rule, weights, mixture.weights)
-        mixture = _reweigh(mixture, rows, steps.reweigh(rule, rows, [norms[at] for at in rows.positions], ties))
-        rows = arrange(rows.source, mixture.weights, mixture.discounts)
-    result = steps.combine(rule, model, rows, ties)
+    rule = deduct_far(rule, weights, mixture.weights)
+    result = _get_rule(mixture.name)(_Round(rule, model, rows, [norms[at] for at in rows.positions], ties))
     if result is None:
         mixture = mix_by_norms(RuleSpec(CLIPPED_MEAN), weights, discounts, norms, clips)
-        result = mean_of_rows(model, arrange(rows.source, mixture.weights, mixture.discounts))
-    return RuleResult(result, mixture.get_shares())
+    elif isinstance(result, list):
+        mixture = _reweigh(mixture, rows, result)
+    else:
+        return RuleResult(result, mixture.get_shares())
+    return RuleResult(
+        mean_of_rows(model, arrange(rows.source, mixture.weights, mixture.discounts)), mixture.get_shares()
+    )
 
 
 def _reweigh(mixture: Mixture, rows: UpdateRows, new_weights: Sequence[int]) -> Mixture:
     """Return the mixture with a new weight for each of the ``rows``."""
     weights = list(mixture.weights)
     treatments = list(mixture.treatments)
+    selects = get_traits(mixture.name).selects
     for at, weight in zip(rows.positions, new_weights, strict=True):
         weights[at] = weight
-        treatments[at] = (get_traits(mixture.name).treatment or treatments[at]) if weight else "left_out"
+        treatments[at] = (treatments[at] if selects else "reweighted") if weight else "left_out"
     return replace(mixture, weights=weights, treatments=treatments)
 
 
-def _weigh_by_krum(rule: RuleSpec, rows: UpdateRows, norms: Sequence[int], ties: _Ties) -> list[int]:
+def _weigh_by_krum(given: _Round) -> list[int]:
     """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24)."""
+    rule, _, rows, norms, ties = given
     neighbours = len(norms) - rule.byzantine - 2
     distances = squared_distances(inner_products(rows, max(norms)))
     scores = [sum(sorted(own[:row] + own[row + 1 :])[:neighbours]) for row, own in enumerate(distances)]
     return _select_lowest(rule, scores, rows.weights.tolist(), ties)
 
 
-def _weigh_by_excess(rule: RuleSpec, rows: UpdateRows, norms: Sequence[int], ties: _Ties) -> list[int]:
+def _weigh_by_excess(given: _Round) -> list[int]:
     """Return new weights, which are 0 for the updates with the greatest excess (AGG-37)."""
+    rule, _, rows, norms, ties = given
     return _select_lowest(rule, compute_excess(rows, norms, rule.byzantine), rows.weights.tolist(), ties)
 
 
@@ -161,47 +164,50 @@ def _select_lowest(rule: RuleSpec, scores: Sequence[int], weights: Sequence[int]
     return [weight * mass // selected_mass if row in selected else 0 for row, weight in enumerate(weights)]
 
 
-def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> _Steps:
-    """Return the steps of a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
+def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> _Rule:
+    """Return a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
 
-    def reweigh(_rule: RuleSpec, rows: UpdateRows, norms: Sequence[int], _ties: _Ties) -> list[int]:
+    def reweigh(given: _Round) -> list[int]:
+        _, _, rows, norms, _ = given
         shares = find_shares(inner_products(rows, max(norms)), rows.weights.tolist())
         # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
         mass = rows.mass
         return [share * mass // WEIGHT_ONE for share in shares]
 
-    return _Steps(reweigh=reweigh)
+    return reweigh
 
 
-def _ask_plugin(rule: RuleSpec, model: Float32s, rows: UpdateRows, ties: _Ties) -> Float32s | None:
-    """Return the model plus a plug-in's aggregate, times the total weight like the result of every rule (AGG-36)."""
-    assert rule.plugin is not None
-    order = sorted(range(len(ties)), key=ties.__getitem__)
-    aggregate = rule.plugin(rows.read_matrix(order), rows.weights[order] / np.float64(rows.mass))
-    if aggregate is None:
-        return None
-    return mean_of_rows(model, tabulate([aggregate], [rows.mass], [DISCOUNT_ONE], rows.layout))
+def _take_mean(given: _Round) -> Float32s:
+    return mean_of_rows(given.model, given.rows)
 
 
-_RULES = {
-    "weighted_mean": _Steps(),
-    "median": _Steps(combine=lambda _, model, rows, _ties: median_of_rows(model, rows)),
-    "trimmed_mean": _Steps(combine=lambda rule, model, rows, _ties: trimmed_mean_of_rows(model, rows, rule.trim_ppm)),
-    "krum": _Steps(reweigh=_weigh_by_krum),
-    "multi_krum": _Steps(reweigh=_weigh_by_krum),
+def _ask_plugin(given: _Round) -> Float32s | list[int] | None:
+    """Call a plug-in. Its aggregate is multiplied by the total weight, like that of every rule (AGG-36)."""
+    assert given.rule.plugin is not None
+    result = given.rule.plugin(given.rows)
+    if result is None or isinstance(result, list):
+        return result
+    return mean_of_rows(given.model, tabulate([result], [given.rows.mass], [DISCOUNT_ONE], given.rows.layout))
+
+
+_RULES: dict[str, _Rule] = {
+    "weighted_mean": _take_mean,
+    "median": lambda given: median_of_rows(given.model, given.rows),
+    "trimmed_mean": lambda given: trimmed_mean_of_rows(given.model, given.rows, given.rule.trim_ppm),
+    "krum": _weigh_by_krum,
+    "multi_krum": _weigh_by_krum,
     "geometric_median": _move_to_center(find_geometric_median),
     "centered_clipping": _move_to_center(clip_to_center),
-    "norm_clip": _Steps(),
-    "excess_filter": _Steps(reweigh=_weigh_by_excess),
+    "norm_clip": _take_mean,
+    "excess_filter": _weigh_by_excess,
 }
 RULE_NAMES = tuple(_RULES)
-_PLUGIN = _Steps(combine=_ask_plugin)
 
 
-def _get_steps(name: str) -> _Steps:
-    return _RULES.get("norm_clip" if name == CLIPPED_MEAN else name, _PLUGIN)
+def _get_rule(name: str) -> _Rule:
+    return _RULES.get("norm_clip" if name == CLIPPED_MEAN else name, _ask_plugin)
 
 
 def is_sum(rule: RuleSpec, mixture: Mixture, layout: Layout) -> bool:
     """Return whether the aggregate is the sum that ``mixture`` describes, so that nothing compares the updates."""
-    return _get_steps(mixture.name) == _Steps() and not (rule.clips_statistics and layout.trained < layout.size)
+    return _get_rule(mixture.name) is _take_mean and not (rule.clips_statistics and layout.trained < layout.size)

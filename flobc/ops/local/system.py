@@ -59,7 +59,7 @@ from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.task_api.calls import describe_missing_feedback
 from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
 from flobc.learning.task_api.task import Task
-from flobc.learning.user_code.plugins import ALLOW_VARIABLE, list_plugin_rules
+from flobc.learning.user_code.plugins import ALLOW_VARIABLE
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processes
@@ -70,6 +70,7 @@ from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
+from flobc.protocol.params import list_plugin_rules
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.attacks.poisoning import OmniscientAttack
 from flobc.research.attacks.registry import build_attacks, read_attacks

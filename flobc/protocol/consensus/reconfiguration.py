@@ -55,6 +55,7 @@ def _list_fixed_params(params: ChainParams) -> dict[str, object]:
         "secure aggregation": params.secure_aggregation,
         "encryption": params.payloads,
         "differential privacy": params.privacy,
+        "publishing of losses": params.publish_loss,
         "score scale": params.scoring.probe_shift,
     }
 

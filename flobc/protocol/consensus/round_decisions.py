@@ -43,6 +43,7 @@ from flobc.protocol.consensus.cohorts import draw_cohort, needs_new_cohort
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
+from flobc.protocol.consensus.rule_inputs import describe_trainers, describe_updates
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, find_evidence, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -57,17 +58,18 @@ from flobc.protocol.consensus.state import (
 )
 from flobc.protocol.consensus.state_proofs import StateTree
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
-from flobc.protocol.consensus.trainer_sampling import draw_next_sample
+from flobc.protocol.consensus.trainer_sampling import Selection, draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
 from flobc.protocol.consensus.update_weights import clip, weigh
+from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
-from flobc.protocol.sync_schemes import compute_discount, decide, is_base_allowed
+from flobc.protocol.sync_schemes import ask_scheme, compute_discount, decide, is_base_allowed
 
 MAX_NORM = 2**64 - 1
 
@@ -89,12 +91,14 @@ def close_if_due(state: ChainState) -> ChainState:
         return state
     closing = Closing[reason.upper()]
     body = _decide_updates(state)
+    _, scheme_state = ask_scheme(state.params.sync, state.round_view)
+    state = replace(state, core=replace(state.core, scheme_state=scheme_state))
     state = update_statuses(state, closing, body.decisions)
     if state.core.cohort is not None:
         scoring = start_unmasking(state, state.core.cohort, body, closing)
         return _end_scoring_if_due(replace(state, scoring=scoring), scoring)
     mode = state.params.scoring.mode
-    if mode == "joint" and any(item.reason is Reason.ACCEPTED for item in body.decisions):
+    if state.params.scoring.has_phase and any(item.reason is Reason.ACCEPTED for item in body.decisions):
         return replace(state, scoring=start_scoring(state, body, closing))
     body = weigh(state, body)
     return _close(state, closing, body if mode == "alone" else clip(state, body), {}, Backstop.NONE)
@@ -287,10 +291,11 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
     height = core.height + 1
     decisions = body.decisions
     trainers = _count_missed(state, core, decisions)
+    is_assessed = body.passes or state.params.scoring.is_plugin
     for item, header in zip(decisions, body.headers, strict=True):
         if item.is_scored:
             entry = trainers[item.trainer]
-            scored_height = height if body.passes else entry.last_scored_height
+            scored_height = height if is_assessed else entry.last_scored_height
             trainers[item.trainer] = replace_fields(entry, last_scored_height=scored_height, last_norm=header.norm)
         if item.reason is Reason.ACCEPTED:
             trainers[item.trainer] = replace_fields(
@@ -351,7 +356,7 @@ def _close(
     decisions = body.decisions
     reports = [report for _, report in sorted(core.reports.items())]
     loss = compute_lower_median([report.loss for report in reports]) if reports else None
-    next_core = _open_next_round(state, replace(core, trust=credit_round(state, decisions, evidence)), body)
+    next_core = _open_next_round(state, replace(core, trust=credit_round(state, body, evidence)), body)
     if core.initial_loss is None:
         next_core = replace(next_core, initial_loss=loss)
     scheduled = core.scheduled if closing is Closing.RECONFIGURATION or is_due(state) else None
@@ -361,8 +366,15 @@ def _close(
     in_force = next_configuration or state.configuration
     next_core = update_recipients(state, next_core, in_force.validators)
     seed = None if closing is Closing.DEADLINE and not decisions else core.log_digest  # SYNC-19
-    samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed)
-    next_core = draw_cohort(replace(next_core, samples=samples), in_force, body)
+    selection = Selection(
+        in_force.params.sync.selection,
+        core.selection_state,
+        round=next_core.height + 1,
+        updates=Lazy(describe_updates, state.params, body),
+        trainers=Lazy(describe_trainers, next_core.trust, next_core.trainers),
+    )
+    samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed, selection)
+    next_core = draw_cohort(replace(next_core, samples=samples, selection_state=selection.state), in_force, body)
     template = Header(
         chain=state.chain,
         height=core.height + 1,

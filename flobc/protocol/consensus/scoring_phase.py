@@ -22,6 +22,7 @@ from flobc.protocol.consensus.update_weights import clip, select_established, se
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
+    MAX_EVIDENCE,
     MAX_PASSES,
     MOMENTUM_MARGINS,
     RecentLosses,
@@ -35,6 +36,7 @@ from flobc.protocol.joint_scoring import (
 )
 from flobc.protocol.messages import Assessment, Fault, Timeout
 from flobc.protocol.parameter_fields import compute_lower_median
+from flobc.protocol.params import MAX_PLUGIN_SCORE
 from flobc.protocol.trust_policies import is_distrusted
 
 GRACE_DIVISOR = 10
@@ -58,7 +60,7 @@ def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRou
 
 def plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
     """Return the weighed body with the step that the backoff allows, and the pass that assesses it (JOINT-9)."""
-    backoff = state.core.backoff
+    backoff = 0 if state.params.scoring.is_plugin else state.core.backoff
     weights = tuple(item.weight for item in body.decisions)
     if backoff > 1:
         # A half, an eighth, a 32nd. At a high learning rate, a quarter is often refused too, and passes are few.
@@ -92,8 +94,9 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
     counts = (len(measured.scores), len(measured.novelties))
     if counts != (count, count):
         raise RemoteProtocolError("JOINT-4", f"{count} scores and as many novelties", str(counts))
-    if max(map(abs, measured.scores + measured.novelties), default=0) > SCORE_ONE:
-        raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{SCORE_ONE}", "a larger one")
+    limit = MAX_PLUGIN_SCORE if state.params.scoring.is_plugin else SCORE_ONE
+    if max(map(abs, measured.scores + measured.novelties), default=0) > limit:
+        raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{limit}", "a larger one")
     if not all(map(is_finite, (measured.parent, measured.model, measured.constant))):
         raise RemoteProtocolError("JOINT-4", "finite losses", "one that is not finite")
     measurements = dict(sorted({**scoring.current.measurements, key: measured}.items()))
@@ -131,7 +134,12 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
     is_awaited = len(scoring.timeouts) < state.quorum and any(key not in core.absent for key in missing)
     if len(assessed) < state.quorum or is_awaited:
         return state, False
-    return _end_pass(replace(state, core=replace(core, absent=missing)), scoring)
+    state = replace(state, core=replace(core, absent=missing))
+    if not state.params.scoring.is_plugin:
+        return _end_pass(state, scoring)
+    # JOINT-11. The model follows from the scores, so no validator has measured it, and the block states no pass.
+    body = _record_scores(state, replace(scoring.body, passes=(scoring.current,)))
+    return replace(state, scoring=replace(scoring, body=replace(body, passes=()))), True
 
 
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
@@ -185,6 +193,8 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     updates = scoring.updates
     if not (indices := updates.scored):
         return {}
+    if state.params.scoring.is_plugin:
+        return {index: max(-MAX_EVIDENCE, min(scoring.body.decisions[index].score, MAX_EVIDENCE)) for index in indices}
     decisions = [updates.decisions[index] for index in indices]
     norms = [updates.headers[index].norm for index in indices]
     lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
@@ -213,6 +223,7 @@ def _record_scores(state: ChainState, body: Body) -> Body:
     measurements = body.passes[-1].measurements
     decisions = list(body.decisions)
     votes = list(body.votes)
+    rank = len(measurements) // 2 if state.params.scoring.is_plugin else count_doubted(len(state.validators))
     for place, index in enumerate(body.scored):
         arrivals = {vote.validator: vote.elapsed_ms for vote in body.votes[index].votes}
         usual_ms = compute_lower_median(list(arrivals.values()))
@@ -220,6 +231,6 @@ def _record_scores(state: ChainState, body: Body) -> Body:
         votes[index] = CountedVotes(
             tuple(CountedVote(key, score, Fault.NONE, arrivals.get(key, usual_ms)) for key, score in scores.items())
         )
-        score = sorted(scores.values(), reverse=True)[count_doubted(len(state.validators))]
+        score = sorted(scores.values(), reverse=True)[rank]
         decisions[index] = replace_fields(decisions[index], score=score, votes=compute_digest(votes[index]))
     return replace(body, decisions=tuple(decisions), votes=tuple(votes))

@@ -43,8 +43,10 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
+from flobc.protocol.consensus.rule_inputs import describe_arrivals, describe_trainers
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
+from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, replace_fields, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_recorded_genesis
 from flobc.protocol.masking import Cohort, build_first_cohort
@@ -172,6 +174,7 @@ class CoreState:
     if the params draw only some of them (SYNC-17). ``grace_timeouts`` are the validators that no longer wait for the
     answers of overdue trainers (SYNC-25). ``base_models`` has the earlier models from which an update can still come,
     by height, if updates are scored alone (ROUND-4).
+    ``scheme_state`` and ``selection_state`` belong to plug-ins (CHAIN-49).
 
     Joint scoring keeps these fields from round to round:
 
@@ -232,6 +235,8 @@ class CoreState:
     masking_keys: dict[Key, MaskingKeyEntry] = dataclasses.field(default_factory=dict)
     cohort: Cohort | None = None
     lowest_losses: dict[Key, U32] = dataclasses.field(default_factory=dict)
+    scheme_state: bytes = b""
+    selection_state: bytes = b""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -340,6 +345,7 @@ class ClosedRound:
             rule=result.rule,
             optimizer=result.optimizer,
             model_step=result.model_step,
+            rule_state=result.rule_state,
         )
         return Proposal(result, header, body)
 
@@ -347,7 +353,13 @@ class ClosedRound:
 def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
     """Return the round of a block as it was when it closed."""
     template = replace(
-        block.header, decisions_root=NO_DIGEST, model=NO_DIGEST, rule="", optimizer=OptimizerState(), model_step=None
+        block.header,
+        decisions_root=NO_DIGEST,
+        model=NO_DIGEST,
+        rule="",
+        optimizer=OptimizerState(),
+        model_step=None,
+        rule_state=(),
     )
     decisions = tuple(replace_fields(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
     return ClosedRound(params, template, replace(block.body, decisions=decisions))
@@ -455,6 +467,12 @@ def build_round_view(state: ChainState, decided: Sequence[UpdateHeader]) -> Roun
         decided_at_step=state.core.decided_at_step,
         finished_at_step=state.core.finished_at_step,
         arrivals_ms=last.arrivals_ms if get_scheme(state.params.sync).reads_arrivals else (),
+        known={
+            "round": state.core.height + 1,
+            "updates": Lazy(describe_arrivals, state.params, state.core.height, decided),
+            "trainers": Lazy(describe_trainers, state.core.trust, state.core.trainers),
+        },
+        rule_state=state.core.scheme_state,
     )
 
 

@@ -87,6 +87,8 @@ class StateTree:
             base_models={},
             forgets={},
             removed={},
+            scheme_state=b"",
+            selection_state=b"",
             samples=dict.fromkeys(core.samples, ()),
         )
         self.summary = StateSummary(common, len(core.trainers), len(self._leaves), self._tree.root)

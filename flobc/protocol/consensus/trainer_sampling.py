@@ -3,7 +3,7 @@
 **Theory of operation.** When a round closes, each trainer gets a *rank*: the hash of its key and of a seed from the
 log. The available trainers with the lowest ranks are the sample for the next round. The sample is part of the state to
 which the block commits, so a trainer learns from the certified head whether it is drawn, and validators ignore all
-other updates.
+other updates. A plug-in can choose among the available trainers instead, from the second round on (SYNC-28).
 
 A trainer that misses several rounds for which it was drawn is no longer *available*, and takes no place in the sample.
 It is still drawn, in addition, whenever its rank is low enough. So it can return, but no round waits for it. The same
@@ -19,13 +19,15 @@ from __future__ import annotations
 
 import bisect
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.context import Context
 from flobc.protocol.encoding import tagged
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
-from flobc.protocol.sync_schemes import SyncParams, get_oldest_base
+from flobc.protocol.plugin_rules import build_rule_error, call_rule
+from flobc.protocol.sync_schemes import SELECTIONS, SyncParams, get_oldest_base
 
 Samples = dict[int, tuple[bytes, ...]]
 
@@ -44,32 +46,65 @@ def count_sample(sync: SyncParams, available: int) -> int:
     return min(available, max(-(-available * sync.participation_ppm // PPM), sync.min_updates))
 
 
-def draw_sample(params: ChainParams, trainers: Mapping[bytes, TrainerEntry], seed: bytes) -> tuple[bytes, ...]:
+def select_uniformly(context: Context) -> Sequence[bytes]:
+    """Return the sample of the selection ``uniform``. The active trainers come in a random order."""
+    return context.active[: context.count]
+
+
+class Selection:
+    """The chain's rule for one sample. ``known`` has the rest of its context, and ``state`` is a plug-in's state."""
+
+    def __init__(self, name: str = "uniform", state: bytes = b"", **known: object) -> None:
+        self._name = name
+        self._known = known
+        self.state = b"" if name in SELECTIONS else state
+
+    def select(self, sync: SyncParams, active: tuple[bytes, ...], seed: int) -> Sequence[bytes]:
+        """Return some of the ``active`` trainers, and change ``state`` (SYNC-28). **Raises** UsageError."""
+        context = Context(params=sync, active=active, count=count_sample(sync, len(active)), seed=seed, **self._known)
+        if self._name in SELECTIONS or not active:
+            return select_uniformly(context)
+        chosen, self.state = call_rule(self._name, context, self.state)
+        keys = set(active)
+        if not (isinstance(chosen, Collection) and all(type(key) is bytes and key in keys for key in chosen)):
+            raise build_rule_error(self._name, "did not return a list of keys from context.active")
+        if len(set(chosen)) < len(chosen):
+            raise build_rule_error(self._name, "returned a trainer twice, but each trains only once")
+        if len(chosen) < (needed := min(sync.min_updates, len(active))):
+            raise build_rule_error(self._name, f"returned {len(chosen)} trainers, but a round needs {needed}")
+        return tuple(chosen)
+
+
+def draw_sample(
+    params: ChainParams, trainers: Mapping[bytes, TrainerEntry], seed: bytes, selection: Selection | None = None
+) -> tuple[bytes, ...]:
     """Return the trainers that are drawn with this seed, in ascending order of key (SYNC-17)."""
     prefix = tagged("Sample", seed)
     ranked = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
-    places = [
-        place
-        for place, key in enumerate(ranked)
-        if is_available(params, trainers[key]) and not trainers[key].status.is_absent
-    ]
-    size = count_sample(params.sync, len(places))
-    # The sample ends before the first trainer with a place that is not needed.
-    return tuple(sorted(ranked[: places[size]] if size < len(places) else ranked))
+    active = tuple(key for key in ranked if is_available(params, trainers[key]) and not trainers[key].status.is_absent)
+    chosen = (selection or Selection()).select(params.sync, active, int.from_bytes(seed[:4]))
+    # The others get their chance to return if they rank before the first active one that is not needed.
+    early = ranked[: ranked.index(active[len(chosen)])] if len(chosen) < len(active) else ranked
+    return tuple(sorted(set(early).difference(active).union(chosen)))
 
 
 def draw_next_sample(
-    params: ChainParams, trainers: Mapping[bytes, TrainerEntry], samples: Samples, base: int, seed: bytes | None
+    params: ChainParams,
+    trainers: Mapping[bytes, TrainerEntry],
+    samples: Samples,
+    base: int,
+    seed: bytes | None,
+    selection: Selection | None = None,
 ) -> Samples:
     """Return the samples of the bases that are still allowed, with a new one for ``base``; none if all take part.
 
-    Without a ``seed``, the new sample has all trainers.
+    Without a ``seed``, the new sample has all trainers. Without a ``selection``, it is uniform.
     """
-    if params.sync.participation_ppm == PPM:
+    if not params.sync.draws_samples:
         return {}
     oldest = get_oldest_base(params.sync, base)
     kept = {height: sample for height, sample in samples.items() if height >= oldest}
-    return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed)}
+    return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed, selection)}
 
 
 def is_in_sample(samples: Samples, trainer: bytes, base: int) -> bool:

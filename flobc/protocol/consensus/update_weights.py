@@ -27,7 +27,7 @@ def weigh(state: ChainState, body: Body) -> Body:
     core = state.core
     pairs = list(zip(body.decisions, body.headers, strict=True))
     examples = {item.trainer: header.num_examples for item, header in pairs if item.reason is Reason.ACCEPTED}
-    is_joint = state.params.scoring.mode == "joint"
+    is_joint = state.params.scoring.has_phase
     scored = {item.trainer: header.num_examples for item, header in pairs if item.is_scored and is_joint}
     active = sorted(examples.keys() | (set(get_active_trainers(state)) - scored.keys()))
     trust = effective_trust(state.params.trust, core.trust, tuple(active))

@@ -4,6 +4,8 @@ The moments and the residual of two blocks give the exact weighted mean of a rou
 models give the same mean. An update of the codecs ``sign`` and ``sparse``, however, has only one or two magnitudes in
 each block of coordinates. An exact mean of such updates can be taken apart again, which would undo their encryption.
 The step does not allow this, because it has as few magnitudes itself.
+
+The state of a plug-in rule can hold whole updates, so it is private with every codec.
 """
 
 from __future__ import annotations
@@ -25,7 +27,9 @@ def is_optimizer_state_private(params: ChainParams) -> bool:
 
 def list_public_vectors(params: ChainParams, header: Header) -> tuple[bytes, ...]:
     """Return the digests of a block's vectors that anyone may read: the model, and perhaps the optimiser's state."""
-    return (header.model,) if is_optimizer_state_private(params) else header.vectors
+    if params.payloads == "open":
+        return header.vectors
+    return header.model, *(() if is_optimizer_state_private(params) else header.optimizer.vectors)
 
 
 def build_credential(identity: Identity, chain: bytes, digest: bytes) -> bytes:

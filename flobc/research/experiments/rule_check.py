@@ -14,20 +14,21 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import pin_rule
-from flobc.node.aggregation import aggregate_by_plugin
-from flobc.numerics.numba_support import Float32s, Float64s
+from flobc.node.plugin_calls import aggregate_by_plugin
+from flobc.protocol.consensus.trainer_sampling import Selection
+from flobc.protocol.context import Context, Trainer, Update
 from flobc.protocol.encoding import encode
 from flobc.protocol.params import RULES
-from flobc.protocol.sync_schemes import SCHEMES, RoundView, SyncParams, get_target
-from flobc.protocol.trust import POLICIES, Scored, TrustParams, TrustState
+from flobc.protocol.sync_schemes import SCHEMES, SELECTIONS, RoundView, SyncParams, ask_scheme
+from flobc.protocol.trust import INITIAL_TRUST, POLICIES, TrustParams, TrustState
 from flobc.protocol.trust_policies import admit_genesis, credit
 
 _SHAPES = ((4, 1_001), (11, 4_099), (40, 150_001))
@@ -37,11 +38,11 @@ _ROUNDING = 1e-4
 """A difference below this share of the largest number is rounding. A sum of 40 float32 numbers errs by about 1e-6."""
 _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS")
 _ADVICE = {
-    "repeated": "it keeps state between calls, or draws random numbers",
+    "repeated": "it remembers something outside of context.state, or draws random numbers without context.seed",
     "new process": "it uses the clock, random numbers, hash() or the order of a set",
     "more threads": "a library divides a sum among threads; avoid @, dot, norm and torch's reductions",
     "older processor": "a library chooses its instructions by the processor; avoid @, dot, norm, exp and log",
-    "order of updates": "validators agree on the order, but a trainer can choose its place in it",
+    "order of updates": "validators agree on the order, but a trainer can choose its place in it by its key",
 }
 
 
@@ -69,7 +70,7 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
 
     Args:
         rule: ``module:object`` or ``file.py:object``, with its arguments, as for ``run``.
-        kind: The parameter that the rule is for: ``aggregator``, ``trust`` or ``sync``.
+        kind: The parameter that the rule is for: ``aggregator``, ``trust``, ``sync`` or ``selection``.
 
     Returns:
         The problems, and a fingerprint to compare with other machines.
@@ -79,7 +80,7 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
     Examples:
         >>> from pathlib import Path
         >>> from flobc import check_rule
-        >>> _ = Path("first.py").write_text("def rule(updates, weights): return updates[0]")
+        >>> _ = Path("first.py").write_text("def rule(context): return context.vectors[0]")
         >>> list(check_rule("first.py:rule").problems)
         ['order of updates']
     """
@@ -126,74 +127,108 @@ def _try_in_process(kind: str, name: str, variables: Mapping[str, str]) -> dict[
     return digests
 
 
-def _draw_updates(count: int, size: int) -> tuple[Float32s, Float64s]:
-    """Return updates (count, size) around a common direction, and their weights (count,)."""
+def _aggregate(name: str, count: int, size: int, state: bytes = b"", step: int = 1) -> tuple[Any, bytes]:
+    """Return a rule's result as an array or None, and its state. ``step`` -1 reverses the order of the updates."""
     stream = hashlib.shake_128(b"updates").digest(4 * (count + 1) * size)
     numbers = np.frombuffer(stream, "<i4").reshape(count + 1, size).astype(np.float32) * np.float32(2.0**-36)
     weights = np.arange(count, 2 * count)
-    return numbers[1:] + numbers[0], weights / weights.sum()
+    context = Context(
+        round=2 if state else 1,
+        updates=[_build_update(bytes([index]) * 32, 4_999 * (count - index)) for index in range(count)][::step],
+        seed=0,
+        model=numbers[0],
+        vectors=numbers[1:][::step] + numbers[0],
+        weights=weights[::step] / weights.sum(),
+    )
+    result, state = aggregate_by_plugin(name, context, state, sys.maxsize)
+    return np.array([result[key] for key in sorted(result)]) if isinstance(result, dict) else result, state
+
+
+def _build_update(key: bytes, score: int) -> Update:
+    return Update(
+        key,
+        base_height=0,
+        score_ppm=score,
+        fault=score < -45_000,
+        accepted=score >= 0,
+        used=score >= 0,
+        evidence_ppm=10 * score,
+        staleness=score % 3,
+        examples=1 + score % 100,
+        scores_ppm={bytes([index]) * 32: score + index for index in range(4)},
+        stated_loss=abs(score) / 100_000,
+    )
 
 
 def _ignores_order(name: str) -> bool:
     for shape in _SHAPES:
-        updates, weights = _draw_updates(*shape)
-        backward = aggregate_by_plugin(name, updates[::-1].copy(), weights[::-1].copy())
-        forward = aggregate_by_plugin(name, updates, weights)
+        forward, backward = (_aggregate(name, *shape, step=step)[0] for step in (1, -1))
         if forward is None or backward is None:
             continue
-        if np.abs(forward - backward).max() > _ROUNDING * np.abs(forward).max():
+        if forward.shape != backward.shape or np.abs(forward - backward).max() > _ROUNDING * np.abs(forward).max():
             return False
     return True
 
 
 def _try_aggregator(name: str) -> list[bytes]:
-    results = [aggregate_by_plugin(name, *_draw_updates(*shape)) for shape in _SHAPES]
-    if all(result is None for result in results):
+    rounds = []
+    for shape in _SHAPES:
+        rounds.append(_aggregate(name, *shape))
+        if state := rounds[-1][1]:
+            rounds.append(_aggregate(name, *shape, state))
+    if all(result is None for result, _ in rounds):
         raise UsageError(f"The rule returned None even for {_SHAPES[-1][0]} updates, so nothing could be checked.")
-    return [b"" if result is None else result.astype("<f4").tobytes() for result in results]
+    return [state if result is None else result.astype("<f8").tobytes() + state for result, state in rounds]
 
 
-def _draw_rounds() -> Iterator[tuple[tuple[bytes, ...], list[int]]]:
-    """Yield the keys of some trainers, and a number below 200,000 for each. New keys show the order of sets."""
+def _draw_rounds() -> Iterator[tuple[tuple[bytes, ...], dict[str, Any]]]:
+    """Yield the keys of some trainers, and values of a context for them. New keys show the order of sets."""
     rng = random.Random(0)  # Python keeps the numbers of ``random()`` the same in all versions
     for number in range(_ROUNDS):
-        keys = tuple(bytes([number // 5, index]) * 16 for index in range(12))
-        yield keys, [int(rng.random() * 200_000) for _ in keys]
+        scores = {bytes([number // 5, index]) * 16: int(rng.random() * 200_000) - 50_000 for index in range(12)}
+        updates = [_build_update(key, score) for key, score in scores.items() if score % 8]
+        trainers = {key: Trainer(INITIAL_TRUST + score, examples=1 + score % 100) for key, score in scores.items()}
+        yield tuple(scores), {"round": number + 1, "updates": updates, "trainers": trainers}
 
 
-def _try_policy(name: str) -> list[bytes]:
+def _try_policy(name: str) -> Iterator[bytes]:
     params = TrustParams(policy=name)
     state = TrustState()
-    states = []
-    for height, (keys, numbers) in enumerate(_draw_rounds(), 1):
-        scores = {key: number - 50_000 for key, number in zip(keys, numbers, strict=True) if number % 8}
-        results = [
-            Scored(key, height - 1, score, 1 << 16, score < -45_000, score >= 0, score >= 0, 10 * score)
-            for key, score in scores.items()
-        ]
-        state = credit(params, state if keys[0] in state.entries else admit_genesis(params, keys), results, height)
-        states.append(encode(state))
-    return states
+    for keys, known in _draw_rounds():
+        state = state if keys[0] in state.entries else admit_genesis(params, keys)
+        state = credit(params, state, known["updates"], known["round"], trainers=known["trainers"])
+        yield encode(state)
 
 
-def _try_scheme(name: str) -> list[bytes]:
-    views = (
-        RoundView(keys, keys[:count], count, arrivals_ms=tuple(numbers[count:]))
-        for keys, numbers in _draw_rounds()
-        for count in range(len(keys) + 1)
-    )
-    return [f"{get_target(SyncParams(scheme=name), view)},".encode() for view in views]
+def _try_scheme(name: str) -> Iterator[bytes]:
+    state = b""
+    for keys, known in _draw_rounds():
+        updates = known["updates"]
+        view = RoundView(keys, arrivals_ms=tuple(abs(each.score_ppm) for each in updates), rule_state=state)
+        for count in range(len(updates) + 1):
+            arrived = replace(view, known=known | {"updates": updates[:count]})
+            target, state = ask_scheme(SyncParams(scheme=name), arrived)
+            yield f"{target},".encode() + state
+
+
+def _try_selection(name: str) -> Iterator[bytes]:
+    state = b""
+    for keys, known in _draw_rounds():
+        selection = Selection(name, state, **known)
+        yield from sorted(selection.select(SyncParams(participation_ppm=250_000), keys, known["round"]))
+        yield (state := selection.state)
 
 
 class _Kind(NamedTuple):
     shipped: Collection[str]
-    compute: Callable[[str], list[bytes]]
+    compute: Callable[[str], Iterable[bytes]]
 
 
 _KINDS = {
     "aggregator": _Kind(RULES, _try_aggregator),
     "trust": _Kind(POLICIES, _try_policy),
     "sync": _Kind(SCHEMES, _try_scheme),
+    "selection": _Kind(SELECTIONS, _try_selection),
 }
 
 

@@ -33,7 +33,7 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.errors import NotFoundError, UsageError
+from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.learning.data.site_results import measure_alone, measure_sites, segment_samples, train_sites_alone
 from flobc.learning.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
 from flobc.learning.task_api.shuffled_labels import compare_with_shuffled_labels
@@ -41,7 +41,9 @@ from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Examples, Splits, Vector
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
 from flobc.learning.task_api.triggers import Probe, measure_triggers
+from flobc.learning.user_code.rule_state import decode_state
 from flobc.model_export.export import read_model
+from flobc.node.plugin_calls import join_pages
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.resolve import describe_settings
@@ -156,6 +158,27 @@ class RunResult:
         """Each trainer's share of all trust, by the trainer's number."""
         shares = get_trust_shares(self.state)
         return {number: shares[key] for key, number in self._numbers.items() if key in shares}
+
+    @property
+    def trainer_keys(self) -> list[bytes]:
+        """Each trainer's public key, by the trainer's number. Plug-ins know trainers by these keys."""
+        return sorted(self._numbers, key=self._numbers.__getitem__)
+
+    @property
+    def rule_states(self) -> dict[str, dict[Any, Any]]:
+        """The certified ``context.state`` of the ``aggregator``, ``trust``, ``sync`` and ``selection`` at the end."""
+        params = self.state.params
+        core = self.state.core
+        pages = [self.stores.models.get(digest) for digest in self.state.head.header.rule_state]
+        stored = [page for page in pages if page is not None]
+        if len(stored) < len(pages):
+            raise DataError("The state of this result's aggregation rule is gone; use the result of the resumed run.")
+        return {
+            "aggregator": decode_state(params.aggregation.rule, join_pages(stored)),
+            "trust": decode_state(params.trust.policy, core.trust.rule_state),
+            "sync": decode_state(params.sync.scheme, core.scheme_state),
+            "selection": decode_state(params.sync.selection, core.selection_state),
+        }
 
     @cached_property
     def history(self) -> list[Row]:

@@ -35,7 +35,7 @@ from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Measurement, RoundResult, UpdateHeader, Vote
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import RULES, ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.score_by_loss_or_accuracy import LOSS_LIMIT
 from flobc.runtime.event_loop import EventLoop
@@ -158,7 +158,7 @@ class ScoringProcesses:
         duty = replace(duty, scoring=scoring)
         headers = scoring.scored_headers
         cosines = None
-        if self._divides(len(headers)):
+        if self._divides(len(headers)) and not scoring.params.scoring.is_plugin:
             self._add_in_parts(_Round(scoring.params, scoring.body, duty.parent, scoring.restart))
             cosines = self._map(_compare, headers, headers, self._call(_find_directions, duty))
         return self._call(_assess, duty, cosines)
@@ -173,7 +173,8 @@ class ScoringProcesses:
         return self._aggregate(closed, parent)
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        body = replace(closed.body, votes=(), passes=())
+        reads_votes = closed.params.aggregation.rule not in RULES
+        body = replace(closed.body, votes=closed.body.votes if reads_votes else (), passes=())
         if self._divides(len(body.decisions)):
             self._add_in_parts(_Round(closed.params, body, parent, closed.template.restart))
         return self._call(_aggregate, ClosedRound(closed.params, closed.template, body), parent)

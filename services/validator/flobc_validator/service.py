@@ -50,7 +50,11 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Announcement, Join, Request, UpdateHeader, compute_update_id, encode_record
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.protocol.roles.optimizer_access import is_optimizer_state_private, is_validator_credential
+from flobc.protocol.roles.optimizer_access import (
+    is_optimizer_state_private,
+    is_validator_credential,
+    list_public_vectors,
+)
 from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.protocol.sync_schemes import get_target
 from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
@@ -101,7 +105,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
     name = chain.name_node("validator", identity.public_key, settings.index)
     scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, name)
-    access = VectorAccess(genesis)
+    access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
     server = _build_server(settings, genesis, (payloads, models), snapshots, access, loop)
     topics = None
     try:
@@ -325,17 +329,22 @@ class ServiceParts:
 class VectorAccess:
     """Decides who may fetch a stored vector (PRIV-19). Until ``service`` is set, only the first model is known."""
 
-    def __init__(self, genesis: Genesis) -> None:
+    def __init__(self, genesis: Genesis, *, runs_plugins: bool) -> None:
         self._genesis = genesis
+        # Not by the params in force: after a restart, the stores can have the state of a rule that a later plan names.
+        has_rule_states = runs_plugins and genesis.params.payloads == "encrypted"
+        self._has_secrets = has_rule_states or is_optimizer_state_private(genesis.params)
         self.service: ValidatorService | None = None
 
     def may_read(self, digest: bytes, credential: bytes) -> bool:
         """Return whether the vector is public, or ``credential`` is a validator's. Any thread may call this."""
-        if not is_optimizer_state_private(self._genesis.params) or digest == self._genesis.initial_model:
+        if not self._has_secrets or digest == self._genesis.initial_model:
             return True
         service = self.service
         return service is not None and (
-            digest in service.certified_models or is_validator_credential(service.state, digest, credential)
+            digest in service.certified_models
+            or digest in list_public_vectors(self._genesis.params, service.state.head.header)
+            or is_validator_credential(service.state, digest, credential)
         )
 
 

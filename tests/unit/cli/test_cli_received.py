@@ -42,8 +42,8 @@ from flobc.research.attacks.registry import _SHIPPED
 task = get_task({SHIPPED!r})
 attack = _SHIPPED["sign_flip"]
 
-def rule(updates, weights):
-    return updates[0]
+def rule(context):
+    return context.vectors[0]
 """
 NAMING = ("--task sent_code.py", "--attack sent_code.py:attack@0.3", "--aggregator sent_code.py:rule")
 

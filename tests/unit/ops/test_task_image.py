@@ -74,7 +74,7 @@ def test_a_rule_in_the_folder_has_its_digest_in_the_image(folder: Path, tmp_path
     """CHAIN-32."""
     (folder / "rules").mkdir()
     for name in ("median.py", "rules/median.py"):
-        (folder / name).write_text("def rule(updates, weights): ...\n")
+        (folder / name).write_text("def rule(context): ...\n")
     (folder / "rules" / "requirements.txt").write_text("-r ../base.txt\n")
     _, code = find_code(folder, None)
     write_context(tmp_path / "context", folder, code, list_files(folder, code, [], None))

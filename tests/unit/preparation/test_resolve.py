@@ -316,7 +316,7 @@ def test_showing_a_stored_run_imports_none_of_its_code(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("shown_task.py").write_text("from examples.numpy_task import task\n")
-    Path("shown_rule.py").write_text("def lowest(updates, weights):\n    return updates.min(axis=0)\n")
+    Path("shown_rule.py").write_text("def lowest(context):\n    return context.vectors.min(axis=0)\n")
     result = flobc.run(task="shown_task.py", aggregator="shown_rule:lowest", rounds=1, directory="run")
     for name in ("shown_task", "shown_rule"):
         Path(f"{name}.py").write_text("raise RuntimeError('imported')\n")

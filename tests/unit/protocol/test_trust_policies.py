@@ -3,12 +3,12 @@ from dataclasses import replace
 import pytest
 
 from flobc.errors import LocalProtocolError, UsageError
+from flobc.protocol.context import Update
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.trust import (
     INITIAL_TRUST,
     TRUST_ONE,
     Reference,
-    Scored,
     TrustEntry,
     TrustParams,
     TrustState,
@@ -28,7 +28,7 @@ def genesis(params, *trainers):
 
 
 def scored(trainer, score, base_height=1, discount=FULL):
-    return Scored(trainer, base_height, score, discount, fault=False, accepted=True, used=True)
+    return Update(trainer, base_height, score, discount, fault=False, accepted=True, used=True)
 
 
 def rejected(trainer, score, base_height=1):

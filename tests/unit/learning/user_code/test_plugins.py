@@ -8,6 +8,7 @@ import py_compile
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -21,18 +22,19 @@ from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.learning.user_code import importing
 from flobc.learning.user_code.plugins import pin_rule, require_rules
-from flobc.node.aggregation import aggregate_by_plugin, build_rule
+from flobc.node.plugin_calls import PluginAggregator, PluginRound, aggregate_by_plugin
 from flobc.numerics.aggregation.rules import apply_rule
 from flobc.numerics.flat_vectors import Layout
-from flobc.numerics.shares import CLIPPED_MEAN, Shares, are_shares_possible
+from flobc.numerics.shares import CLIPPED_MEAN, RuleSpec, Shares, are_shares_possible
 from flobc.preparation.resolve import change_params, choose_codec
 from flobc.protocol import plugin_rules
 from flobc.protocol.blocks import Closing
+from flobc.protocol.context import Context, Update
 from flobc.protocol.messages import Treatment
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import AUTO, AggregationParams, ChainParams
 from flobc.protocol.sync_schemes import RoundView, SyncParams, decide
-from flobc.protocol.trust import Scored, TrustParams
+from flobc.protocol.trust import TrustParams
 from flobc.protocol.trust_policies import admit, admit_genesis, credit
 from flobc.research.attacks.registry import parse_attack
 from flobc.research.experiments.trials import compute_digest
@@ -66,16 +68,24 @@ class Grudge(flobc.FalseVotes):
         return -123_000
 
 
-def lowest(updates, weights, factor=1.0, needs: int = 1):
-    return factor * updates.min(axis=0) if len(updates) >= needs else None
+def lowest(context, factor=1.0, needs: int = 1):
+    return factor * context.vectors.min(axis=0) if len(context.updates) >= needs else None
 
 
-def halve(trust, results):
-    return {each.trainer: trust[each.trainer] // 2 for each in results}
+def halve(context):
+    return {each.trainer: context.trainers[each.trainer].trust / 2 for each in context.updates}
 
 
-def all_but(params, view, missing=1):
-    return len(view.active) - missing
+def all_but(context, missing=1):
+    return len(context.active) - missing
+
+
+def first(context):
+    return sorted(context.active)[:2]
+
+
+def earlier(updates, weights):
+    return updates[0]
 """
 TASK = "synthetic:parameters=50,examples=200"
 RUN: dict[str, Any] = {"task": TASK, "preset": "fedavg", "trainers": 4, "validators": 1, "rounds": 2}
@@ -100,9 +110,14 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     forget_plugins()
 
 
-def write_rule(body: str, inputs: str = "updates, weights") -> str:
-    Path("mine.py").write_text(f"import numpy as np\n\ndef rule({inputs}):\n    {body}\n")
+def write_rule(body: str) -> str:
+    Path("mine.py").write_text(f"import numpy as np\n\ndef rule(context):\n    {body}\n")
     return "mine:rule"
+
+
+def aggregate(name: str, rows: Any) -> Any:
+    context = Context(vectors=np.array(rows, np.float32), updates=[Update(bytes([at]), 0) for at in range(len(rows))])
+    return aggregate_by_plugin(name, context, b"", 1000)[0]
 
 
 def test_a_pinned_name_has_the_sorted_arguments_and_the_digest() -> None:
@@ -131,6 +146,8 @@ def test_invalid_names_in_params(name: str) -> None:
         ("aggregator", "mine:lowest:factr=2", "no option 'factr'; did you mean 'factor'"),
         ("aggregator", "mine:lowest:needs=1.5", "Expected a whole number for needs"),
         ("aggregator", "mine:lowest:needs=1,needs=2", "given twice"),
+        ("aggregator", "mine:earlier", "cannot be called with a context .*'weights'"),
+        ("publish_loss", "true", "Only a plug-in rule reads"),
         ("trust", "mine:Constant", "is not a function"),
         ("attack", "mine:lowest", "not a subclass of flobc.Attack"),
         ("attack", "mine:Grudge@0.5", "list it under attacks.validators"),
@@ -145,17 +162,22 @@ def test_invalid_plugins_are_refused_before_anything_is_written(name: str, text:
 
 def test_a_rule_gets_discounted_rows_in_the_order_of_their_keys() -> None:
     """AGG-16, AGG-36: the last coordinate is a running statistic, and the weights sum to a half."""
-    name = pin_rule(write_rule("np.savez('given', updates, weights); return updates[0]"))
+    name = pin_rule(write_rule("np.savez('given', context.vectors, context.weights); return context.vectors[0]"))
+    state = flobc.run(**RUN).state
+    body = state.head.body
+    given = zip(body.decisions, (b"b", b"c", b"a", b""), (1 << 18, 1 << 17, 1 << 17, 0), strict=True)
+    body = replace(body, decisions=tuple(replace(item, trainer=key, weight=weight) for item, key, weight in given))
+    params = ChainParams(aggregation=AggregationParams(rule=name))
+    plugin = PluginAggregator(PluginRound(params, body, state.head.header, np.ones(3, np.float32), {}.__getitem__))
     updates = np.array([[8, 8, 1], [1, 2, 1], [3, 4, 100], [9, 9, 9]], np.float32)
     result = apply_rule(
-        build_rule(AggregationParams(rule=name), 4),
+        RuleSpec(name, plugin=plugin),
         np.ones(3, np.float32),
         updates,
         weights=[1 << 18, 1 << 17, 1 << 17, 0],
         discounts=[1 << 15, 1 << 16, 1 << 16, 1 << 16],
         norms=[1] * 4,
         layout=Layout(2, 3, 3),
-        keys=[b"b", b"c", b"a", b""],
     )
     with np.load("given.npz") as given:
         assert given["arr_0"].tolist() == [[3, 4, 1], [4, 4, 0.5], [1, 2, 1]]
@@ -166,20 +188,32 @@ def test_a_rule_gets_discounted_rows_in_the_order_of_their_keys() -> None:
 
 def test_shares_are_checked_without_the_code() -> None:
     """AGG-33, AGG-36."""
-    rule = build_rule(AggregationParams(rule="unknown:rule#" + 64 * "0"), 1)
+    rule = RuleSpec("unknown:rule#" + 64 * "0")
     inputs: dict[str, Any] = {"weights": [100], "discounts": [1 << 16], "norms": [1]}
     assert are_shares_possible(rule, Shares(rule.name, (100,), ("undisclosed",)), **inputs)
     assert are_shares_possible(rule, Shares(CLIPPED_MEAN, (100,), ("used",)), **inputs)
     assert not are_shares_possible(rule, Shares(rule.name, (100,), ("used",)), **inputs)
     assert not are_shares_possible(rule, Shares(rule.name, (99,), ("undisclosed",)), **inputs)
+    assert are_shares_possible(rule, Shares(rule.name, (99,), ("reweighted",)), **inputs)
+    assert are_shares_possible(rule, Shares(rule.name, (0,), ("left_out",)), **inputs)
+    assert not are_shares_possible(rule, Shares(rule.name, (101,), ("reweighted",)), **inputs)
+    assert not are_shares_possible(rule, Shares(rule.name, (1,), ("left_out",)), **inputs)
 
 
 @pytest.mark.parametrize(
     ("body", "sentence"),
     [
         ("return 1 / 0", r"failed with ZeroDivisionError: division by zero, .*mine.py:4"),
-        ("return updates", r"returned the shape \(2, 3\), not \(3,\)"),
-        ("return updates[0] * np.nan", "returned NaN"),
+        ("return context.vectors", r"returned the shape \(2, 3\), not \(3,\)"),
+        ("return context.vectors[0] * np.nan", "returned NaN"),
+        ("return {b'stranger': 1}", "keys are not the trainers"),
+        ("return {each.trainer: 0.6 for each in context.updates}", "sum is above 1"),
+        ("return {each.trainer: -0.1 for each in context.updates}", "negative"),
+        ("return context.trainers", "has no trainers, only state, vectors, updates"),
+        ("return context.updates[0].score", "no score when this rule runs"),
+        ("return context.updates[0].loss", "only on a chain with publish_loss"),
+        ("context.state['seen'] = {1}", "cannot hold this set"),
+        ("context.state['sum'] = np.zeros(1000)", "but the limit is 1,000"),
         ("return np.full(3, 1e300)", "infinite"),
         ("return ['1', '2', '3']", "returned a list that is not an array of numbers"),
     ],
@@ -187,12 +221,12 @@ def test_shares_are_checked_without_the_code() -> None:
 def test_invalid_aggregates(body: str, sentence: str) -> None:
     """CHAIN-33."""
     with pytest.raises(UsageError, match=f"^The rule mine:rule .*{sentence}"):
-        aggregate_by_plugin(pin_rule(write_rule(body)), np.ones((2, 3), np.float32), np.full(2, 0.5))
+        aggregate(pin_rule(write_rule(body)), np.ones((2, 3), np.float32))
 
 
 def test_a_rule_may_use_torch() -> None:
-    name = pin_rule(write_rule("import torch; return torch.from_numpy(updates).amax(0)"))
-    result = aggregate_by_plugin(name, np.array([[1, 4], [3, 2]], np.float32), np.full(2, 0.5))
+    name = pin_rule(write_rule("import torch; return torch.from_numpy(context.vectors).amax(0)"))
+    result = aggregate(name, np.array([[1, 4], [3, 2]], np.float32))
     assert result is not None
     assert result.tolist() == [3, 4]
 
@@ -204,10 +238,10 @@ def test_a_rule_that_fails_ends_the_run_with_one_sentence(capsys: pytest.Capture
 
 def test_a_trust_policy_stays_within_floor_and_cap_and_probation_ends() -> None:
     """TRUST-24."""
-    name = pin_rule(write_rule("return {b'a': 0, b'b': 10**9}", "trust, results"))
+    name = pin_rule(write_rule("return {b'a': 0, b'b': 1000}"))
     params = TrustParams(policy=name, floor=100_000, cap=2_000_000, probation_rounds=2)
     state = admit(params, admit_genesis(params, [b"a", b"b"]), b"c", 0)
-    after = credit(params, state, [Scored(b"c", 0, 0, 1 << 16, fault=False, accepted=True, used=True)], 1)
+    after = credit(params, state, [Update(b"c", 0, 0, 1 << 16, fault=False, accepted=True, used=True)], 1)
     assert [(entry.trust, entry.probation) for entry in after.entries.values()] == [
         (100_000, 0),
         (2_000_000, 0),
@@ -215,10 +249,10 @@ def test_a_trust_policy_stays_within_floor_and_cap_and_probation_ends() -> None:
     ]
 
 
-@pytest.mark.parametrize("result", ["{b'a': 0.5}", "{b'stranger': 1}", "None"])
+@pytest.mark.parametrize("result", ["{b'a': np.nan}", "{b'stranger': 1}", "None"])
 def test_invalid_trust(result: str) -> None:
     """TRUST-24."""
-    params = TrustParams(policy=pin_rule(write_rule(f"return {result}", "trust, results")))
+    params = TrustParams(policy=pin_rule(write_rule(f"return {result}")))
     with pytest.raises(UsageError, match=r"^The rule mine:rule"):
         credit(params, admit_genesis(params, [b"a"]), [], 1)
 
@@ -226,7 +260,7 @@ def test_invalid_trust(result: str) -> None:
 @pytest.mark.parametrize("result", ["0", "3", "1.0"])
 def test_invalid_targets(result: str) -> None:
     """SYNC-20."""
-    params = SyncParams(scheme=pin_rule(write_rule(f"return {result}", "params, view")), min_updates=1)
+    params = SyncParams(scheme=pin_rule(write_rule(f"return {result}")), min_updates=1)
     with pytest.raises(UsageError, match=f"returned {result}, not None or a whole number from 1 to 2"):
         decide(params, RoundView((b"a", b"b"), (b"a",), 1))
 
@@ -286,7 +320,8 @@ def test_a_chain_is_read_without_its_aggregation_rule(command: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("name", "rule"), [("aggregator", "mine:lowest"), ("trust", "mine:halve"), ("sync", "mine:all_but")]
+    ("name", "rule"),
+    [("aggregator", "mine:lowest"), ("trust", "mine:halve"), ("sync", "mine:all_but"), ("selection", "mine:first")],
 )
 def test_verify_imports_a_rule_only_if_it_is_allowed_and_unchanged(
     name: str, rule: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -341,7 +376,7 @@ def test_auto_gives_a_plugin_dense_updates() -> None:
 def test_an_edited_rule_is_imported_again() -> None:
     """Otherwise a notebook would pin the new digest and run the old code."""
     names = [pin_rule(write_rule(f"return np.full(1, {value})")) for value in (1, 2)]
-    results = [aggregate_by_plugin(name, np.ones((1, 1), np.float32), np.ones(1)) for name in names]
+    results = [aggregate(name, np.ones((1, 1), np.float32)) for name in names]
     assert results == [1, 2]
 
 
@@ -352,11 +387,11 @@ def test_a_new_process_does_not_run_the_bytecode_of_an_earlier_version() -> None
     before = Path("mine.py").stat()
     rule = write_rule("return np.full(1, 2)")
     os.utime("mine.py", ns=(before.st_atime_ns, before.st_mtime_ns))
-    assert aggregate_by_plugin(pin_rule(rule), np.ones((1, 1), np.float32), np.ones(1)) == 2
+    assert aggregate(pin_rule(rule), np.ones((1, 1), np.float32)) == 2
 
 
 def test_a_plugin_cannot_replace_a_library() -> None:
-    Path("json.py").write_text("def rule(updates, weights): ...")
+    Path("json.py").write_text("def rule(context): ...")
     with pytest.raises(UsageError, match="already imported another module 'json'"):
         pin_rule("json:rule")
 
@@ -414,14 +449,19 @@ def test_the_trainer_service_loads_no_attack() -> None:
 @pytest.mark.parametrize(
     ("kind", "body", "problems"),
     [
-        ("aggregator", "return (weights[:, None] * updates).sum(axis=0)", []),
-        ("aggregator", "return updates[:3].mean(axis=0)", ["order of updates"]),
-        ("aggregator", "rule.n = getattr(rule, 'n', 0) + 1; return rule.n * updates.max(axis=0)", ["repeated"]),
-        ("aggregator", "return hash('salt') % 1000 * updates.max(axis=0)", ["new process"]),
-        ("aggregator", "import os; return int(os.environ['OMP_NUM_THREADS']) * updates.max(axis=0)", ["more threads"]),
-        ("trust", "return {each.trainer: 500_000 + each.score for each in weights}", []),
-        ("trust", "return {next(iter(set(updates))): 0}", ["new process"]),
-        ("sync", "return 1 + hash(weights.active) % 12", ["new process"]),
+        ("aggregator", "return (context.weights[:, None] * context.vectors).sum(axis=0)", []),
+        ("aggregator", "return context.vectors[:3].mean(axis=0)", ["order of updates"]),
+        ("aggregator", "rule.n = getattr(rule, 'n', 0) + 1; return rule.n * context.vectors.max(axis=0)", ["repeated"]),
+        ("aggregator", "return hash('salt') % 1000 * context.vectors.max(axis=0)", ["new process"]),
+        (
+            "aggregator",
+            "import os; return int(os.environ['OMP_NUM_THREADS']) * context.vectors.max(axis=0)",
+            ["more threads"],
+        ),
+        ("trust", "return {each.trainer: 0.5 + each.score for each in context.updates}", []),
+        ("trust", "return {next(iter(set(context.trainers))): 0}", ["new process"]),
+        ("selection", "context.state['salt'] = hash('salt'); return context.active", ["new process"]),
+        ("sync", "return 1 + hash(context.active) % 12", ["new process"]),
     ],
 )
 def test_the_check_finds_what_makes_validators_disagree(kind: str, body: str, problems: list[str]) -> None:
@@ -430,14 +470,25 @@ def test_the_check_finds_what_makes_validators_disagree(kind: str, body: str, pr
 
 @pytest.mark.slow
 def test_the_check_finds_that_a_matrix_product_depends_on_the_processor(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["check-rule", write_rule("return weights.astype(np.float32) @ updates"), "--json"]) == 4
+    assert (
+        main(["check-rule", write_rule("return context.weights.astype(np.float32) @ context.vectors"), "--json"]) == 4
+    )
     assert "older processor" in json.loads(capsys.readouterr().out)["problems"]
 
 
 @pytest.mark.slow
 def test_the_check_accepts_a_rule_that_waits_for_more_updates(capsys: pytest.CaptureFixture[str]) -> None:
     """AGG-36."""
-    assert main(["check-rule", write_rule("return updates.max(axis=0) if len(updates) > 8 else None"), "--json"]) == 0
+    assert (
+        main(
+            [
+                "check-rule",
+                write_rule("return context.vectors.max(axis=0) if len(context.vectors) > 8 else None"),
+                "--json",
+            ]
+        )
+        == 0
+    )
     assert json.loads(capsys.readouterr().out)["problems"] == {}
 
 

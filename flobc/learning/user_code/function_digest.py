@@ -1,0 +1,83 @@
+"""The digest of a rule that a program gives as a function, for example in a notebook (CHAIN-32).
+
+Such a function has no file. Its digest covers its bytecode, its arguments, and the variables and functions that it
+reads. So it is the same after a restart of the notebook, as long as the cells and the version of Python are. As with a
+file, installed libraries count only by name.
+"""
+
+from __future__ import annotations
+
+import dis
+import hashlib
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+
+def find_function(rule: Callable[..., Any]) -> Any:
+    """Return the function or class that defines a rule, which may be a ``functools.partial`` or another object."""
+    while isinstance(rule, partial):
+        rule = rule.func
+    return rule if hasattr(rule, "__name__") else type(rule)
+
+
+def compute_function_digest(rule: Callable[..., Any]) -> bytes:
+    """Return the SHA-256 of what a rule's results depend on.
+
+    >>> def scale_by(factor):
+    ...     return lambda context: factor * context.vectors[0]
+    >>> [compute_function_digest(scale_by(1)) == compute_function_digest(scale_by(other)) for other in (1, 2)]
+    [True, False]
+    """
+    return _hash(rule, getattr(find_function(rule), "__module__", ""), ())
+
+
+def _hash(value: Any, module: str, enclosing: tuple[int, ...]) -> bytes:
+    """``module`` is the rule's own. ``enclosing`` ends the recursion at a value that contains itself."""
+    if isinstance(value, bytes):
+        data = value
+    elif isinstance(value, str | int | float | complex | range | slice | None):
+        data = repr(value).encode()
+    elif id(value) in enclosing:
+        data = b""
+    else:
+        parts = [_hash(part, module, (*enclosing, id(value))) for part in _list_parts(value, module)]
+        data = b"".join(sorted(parts) if isinstance(value, set | frozenset) else parts)
+    return hashlib.sha256(type(value).__name__.encode() + b"\0" + data).digest()
+
+
+def _list_parts(value: Any, module: str) -> Iterator[Any]:
+    is_own = getattr(value, "__module__", None) in (module, "__main__")
+    if isinstance(value, list | tuple | set | frozenset):
+        yield from value
+    elif isinstance(value, dict):
+        yield from value.items()
+    elif isinstance(value, partial):
+        yield from (value.func, value.args, sorted(value.keywords.items()))
+    elif isinstance(value, MethodType):
+        yield from (value.__func__, value.__self__)
+    elif isinstance(value, CodeType):
+        yield from (value.co_code, value.co_consts, value.co_names)
+    elif isinstance(value, FunctionType) and is_own:
+        yield from (value.__code__, value.__defaults__, value.__kwdefaults__)
+        yield from (value.__globals__.get(name) for name in _list_globals(value.__code__))
+        for cell in value.__closure__ or ():
+            with suppress(ValueError):  # the variable has no value yet
+                yield cell.cell_contents
+    elif is_own:
+        yield value.__bases__ if isinstance(value, type) else type(value)
+        members = getattr(value, "__dict__", {}).items()
+        yield from (item for item in members if not item[0].startswith("__") or callable(item[1]))
+    elif hasattr(value, "tolist") and not isinstance(value, type | ModuleType):  # arrays and tensors
+        yield repr(value.tolist())
+    else:
+        yield getattr(value, "__name__", None)
+
+
+def _list_globals(code: CodeType) -> Iterator[str]:
+    yield from (each.argval for each in dis.get_instructions(code) if each.opname in ("LOAD_GLOBAL", "LOAD_NAME"))
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _list_globals(constant)

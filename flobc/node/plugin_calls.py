@@ -1,0 +1,149 @@
+"""Call the plug-ins that read updates: aggregation rules (AGG-36) and scores (JOINT-11).
+
+An aggregation rule's state can be as large as many models. So its bytes are cut into *pages* of a model's size, and the
+header names their digests. Nodes then store, fetch, export and delete them exactly like the optimiser's moments.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from flobc.learning.task_api.task import Vector
+from flobc.numerics.flat_vectors import UpdateRows
+from flobc.numerics.numba_support import Float32s
+from flobc.protocol.blocks import Body, Header
+from flobc.protocol.consensus.rule_inputs import describe_updates
+from flobc.protocol.context import Context
+from flobc.protocol.encoding import tagged
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import MAX_PLUGIN_SCORE, MAX_TRAINERS, ChainParams
+from flobc.protocol.plugin_rules import build_rule_error, call_rule
+
+_ROUNDING = 1e-5
+"""Weights that were divided by their sum in float32 exceed 1 by less than this."""
+_UPDATES_PER_PAGE = 7
+"""In a ready, the digest of a page takes the room of this many updates' shares (WIRE-11)."""
+
+
+@dataclass(frozen=True)
+class PluginRound:
+    """The round after the block ``parent``, whose model is ``model`` (D,). ``load`` returns a page by its digest."""
+
+    params: ChainParams
+    body: Body
+    parent: Header
+    model: Vector
+    load: Callable[[bytes], Vector]
+
+    def read_state(self) -> bytes:
+        """Return the aggregation rule's state before the round."""
+        return join_pages([self.load(digest) for digest in self.parent.rule_state])
+
+    def describe(self, rows: UpdateRows, indices: Sequence[int], *, is_scored: bool) -> dict[str, Any]:
+        """Return the values of a context. ``rows`` were made from the decisions at ``indices``."""
+        updates = describe_updates(self.params, self.body, is_scored=is_scored)
+        by_row = [indices[position] for position in rows.positions]
+        order = sorted(range(len(by_row)), key=lambda row: updates[by_row[row]].trainer)
+        decisions = [self.body.decisions[by_row[row]] for row in order]
+        weights = np.array([item.weight for item in decisions], np.float64)
+        seed = hashlib.sha256(tagged("RuleSeed", b"".join(item.update for item in decisions))).digest()
+        model = self.model.view()
+        model.flags.writeable = False
+        return {
+            "round": self.parent.height + 1,
+            "updates": tuple(updates[by_row[row]] for row in order),
+            "seed": int.from_bytes(seed[:4]),
+            "model": model,
+            "vectors": rows.read_matrix(order),
+            "weights": weights / (weights.sum() or 1),
+        }
+
+
+class PluginAggregator:
+    """A user's aggregation rule, as ``RuleSpec.plugin`` for one round. After the call, ``pages`` has its new state."""
+
+    def __init__(self, given: PluginRound) -> None:
+        self._round = given
+        self.pages: list[Vector] = []
+
+    def __call__(self, rows: UpdateRows) -> Float32s | list[int] | None:
+        """Return the aggregate (D,), a new weight for each row, or None. **Raises** UsageError."""
+        given = self._round
+        name = given.params.aggregation.rule
+        decisions = given.body.decisions
+        indices = [index for index, item in enumerate(decisions) if item.is_aggregated]
+        # Joint scores follow from this rule's result.
+        context = Context(**given.describe(rows, indices, is_scored=given.params.scoring.mode != "joint"))
+        max_bytes = (MAX_TRAINERS - len(indices)) // _UPDATES_PER_PAGE * given.model.nbytes
+        result, state = aggregate_by_plugin(name, context, given.read_state(), max_bytes)
+        self.pages = _cut_pages(state, len(given.model))
+        if not isinstance(result, dict):
+            return result
+        return [math.floor(rows.mass * result[decisions[indices[at]].trainer]) for at in rows.positions]
+
+
+def aggregate_by_plugin(
+    name: str, context: Context, state: bytes, max_bytes: int
+) -> tuple[Float32s | dict[bytes, float] | None, bytes]:
+    """Return a rule's checked result and its new state. Weights sum to at most 1. **Raises** UsageError."""
+    trainers = [update.trainer for update in context.updates]
+    size = context.vectors.shape[1]
+    result, state = call_rule(name, context, state, max_bytes)
+    if not isinstance(result, Mapping):
+        return None if result is None else _read_numbers(name, result, np.float32, size, "like one update"), state
+    if not result.keys() <= set(trainers):
+        raise build_rule_error(name, "returned a dictionary whose keys are not the trainers of its updates")
+    listed = [result.get(trainer, 0) for trainer in trainers]
+    weights = _read_numbers(name, listed, np.float32, len(trainers), "with a weight for each trainer").tolist()
+    total = max(math.fsum(weights), 1)
+    if min(weights) < 0 or total > 1 + _ROUNDING:
+        raise build_rule_error(name, "returned weights that are negative, or whose sum is above 1")
+    return {trainer: weight / total for trainer, weight in zip(trainers, weights, strict=True)}, state
+
+
+def score_by_plugin(given: PluginRound, rows: UpdateRows, **own: Any) -> tuple[int, ...]:
+    """Return the score of each scored update in 1e-6. ``own`` is the context's part from the validator's data.
+
+    **Raises** UsageError.
+    """
+    name = given.params.scoring.mode
+    scored = given.body.scored
+    context = Context(**given.describe(rows, scored, is_scored=False), **own)
+    trainers = [update.trainer for update in context.updates]
+    result, _ = call_rule(name, context, given.read_state(), owner=given.params.aggregation.rule)
+    scores = _read_numbers(name, result, np.float64, len(scored), "with a score for each update")
+    if np.abs(scores).max() > MAX_PLUGIN_SCORE // PPM:
+        raise build_rule_error(name, f"returned a score beyond +-{MAX_PLUGIN_SCORE // PPM}")
+    by_trainer = dict(zip(trainers, scores.tolist(), strict=True))
+    return tuple(round(by_trainer[given.body.decisions[index].trainer] * PPM) for index in scored)
+
+
+def _read_numbers(name: str, result: object, dtype: type, size: int, meaning: str) -> Any:
+    """Return a rule's result as a new array of the shape (size,). **Raises** UsageError."""
+    try:
+        with np.errstate(over="ignore"):
+            numbers = np.array(np.asarray(result).astype(dtype, casting="same_kind"), order="C")
+    except (TypeError, ValueError, RuntimeError) as error:  # torch raises the last for a tensor with a gradient
+        raise build_rule_error(name, f"returned a {type(result).__name__} that is not an array of numbers") from error
+    if numbers.shape != (size,):
+        raise build_rule_error(name, f"returned the shape {numbers.shape}, not ({size},) {meaning}")
+    if not np.isfinite(numbers).all():
+        raise build_rule_error(name, "returned NaN or an infinite number")
+    return numbers
+
+
+def _cut_pages(state: bytes, size: int) -> list[Vector]:
+    page_bytes = 4 * size
+    starts = range(0, len(state), page_bytes)
+    return [np.frombuffer(state[start : start + page_bytes].ljust(page_bytes, b"\0"), "<f4") for start in starts]
+
+
+def join_pages(pages: Sequence[Vector]) -> bytes:
+    """Return the padded bytes of a state from its pages, each float32[D]."""
+    return b"".join(page.astype("<f4", copy=False).tobytes() for page in pages)
