@@ -22,5 +22,6 @@ def aggregate(context):
 
 
 def normalize(vectors):
+    """Scale each row to the length 1, unless it is 0."""
     lengths = np.sqrt((vectors * vectors).sum(axis=1, keepdims=True))
     return vectors / np.where(lengths > 0, lengths, 1)

@@ -11,6 +11,7 @@ class Scaffold(flobc.TorchTask):
     """The first half of the module's parameters is the control variate, which so travels with the model."""
 
     def train_with_state(self, vector, examples, settings, seed, state):
+        """Correct each step by the difference between the trainer's control variate and the common one."""
         control, start = np.split(vector, 2)
         own_control = np.frombuffer(state, np.float32) if state else 0
         weights = start

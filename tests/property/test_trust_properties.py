@@ -35,7 +35,7 @@ def results_of(draw, trainers, height):
     return Update(
         trainer=draw(st.sampled_from(trainers)),
         base_height=height - staleness,
-        score=-1_000_000 if fault else draw(st.integers(-1_000_000, 1_000_000)),
+        score_ppm=-1_000_000 if fault else draw(st.integers(-1_000_000, 1_000_000)),
         discount=65536 // (1 + staleness),
         fault=fault,
         accepted=accepted,
