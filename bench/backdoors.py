@@ -13,7 +13,7 @@ import numpy as np
 from flobc import RunResult, Vector, run
 from flobc.learning.tasks.fashion_variants import rotated, small
 from flobc.preparation.data_shards import build_shards
-from flobc.research.attacks.poisoning import Backdoor
+from flobc.research.attacks.poisoning import AttackContext, Backdoor
 
 WHITE = 2.23
 SEEDS = (31, 32, 33)
@@ -32,11 +32,11 @@ ATTACKED = (
 class ClippedBackdoor(Backdoor):
     """A backdoor that hides its largest numbers: it clips a tenth of its coordinates, and restores its length."""
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return the clipped update."""
-        limit = np.quantile(np.abs(delta), 0.9)
-        clipped = np.clip(delta, -limit, limit)
-        return (clipped * (np.linalg.norm(delta) / np.linalg.norm(clipped))).astype(np.float32)
+        limit = np.quantile(np.abs(context.delta), 0.9)
+        clipped = np.clip(context.delta, -limit, limit)
+        return (clipped * (np.linalg.norm(context.delta) / np.linalg.norm(clipped))).astype(np.float32)
 
 
 def describe(result: RunResult) -> str:

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from flobc.protocol.chain_metric import ChainMetric
     from flobc.protocol.context import Context, Trainer, Update
     from flobc.research.attacks.byzantine_validators import FalseVotes, ValidatorAttack
-    from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
+    from flobc.research.attacks.poisoning import Attack, AttackContext, OmniscientAttack
     from flobc.research.attacks.search_space import SearchRange
     from flobc.research.experiments.attack_search.search import AttackSearchResult, search_attacks
     from flobc.research.experiments.definition import load_experiment
@@ -71,8 +71,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Attack",
+    "AttackContext",
     "AttackSearchResult",
-    "AttackerKnowledge",
     "ChainMetric",
     "ChainMetricTask",
     "Context",

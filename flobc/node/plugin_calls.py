@@ -9,12 +9,12 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 
-from flobc.learning.task_api.task import Vector
+from flobc.learning.task_api.task import Examples, Task, TrainSettings, Vector
 from flobc.numerics.flat_vectors import UpdateRows
 from flobc.numerics.numba_support import Float32s
 from flobc.protocol.blocks import Body, Header
@@ -53,13 +53,11 @@ class PluginRound:
         decisions = [self.body.decisions[by_row[row]] for row in order]
         weights = np.array([item.weight for item in decisions], np.float64)
         seed = hashlib.sha256(tagged("RuleSeed", b"".join(item.update for item in decisions))).digest()
-        model = self.model.view()
-        model.flags.writeable = False
         return {
             "round": self.parent.height + 1,
             "updates": tuple(updates[by_row[row]] for row in order),
             "seed": int.from_bytes(seed[:4]),
-            "model": model,
+            "model": view_read_only(self.model),
             "vectors": rows.read_matrix(order),
             "weights": weights / (weights.sum() or 1),
         }
@@ -124,11 +122,29 @@ def score_by_plugin(given: PluginRound, rows: UpdateRows, **own: Any) -> tuple[i
     return tuple(round(by_trainer[given.body.decisions[index].trainer] * PPM) for index in scored)
 
 
+def build_train(task: Task, own: Examples, settings: TrainSettings, seed: int) -> Callable[..., Vector]:
+    """Return ``Context.train`` for a node with the examples ``own``."""
+
+    def train(model: Vector, examples: Examples = own, **changes: Any) -> Vector:
+        if "steps" in changes or "epochs" in changes:  # each replaces the other
+            changes = {"steps": None, "epochs": None, **changes}
+        return task.train(np.array(model, np.float32), examples, replace(settings, **changes), seed).vector
+
+    return train
+
+
+def view_read_only(array: Float32s) -> Float32s:
+    """Return a view through which a plug-in cannot change an array that others use too."""
+    view = array.view()
+    view.flags.writeable = False
+    return view
+
+
 def _read_numbers(name: str, result: object, dtype: type, size: int, meaning: str) -> Any:
     """Return a rule's result as a new array of the shape (size,). **Raises** UsageError."""
     try:
         with np.errstate(over="ignore"):
-            numbers = np.array(np.asarray(result).astype(dtype, casting="same_kind"), order="C")
+            numbers: Any = np.array(np.asarray(result).astype(dtype, casting="same_kind"), order="C")
     except (TypeError, ValueError, RuntimeError) as error:  # torch raises the last for a tensor with a gradient
         raise build_rule_error(name, f"returned a {type(result).__name__} that is not an array of numbers") from error
     if numbers.shape != (size,):

@@ -7,17 +7,17 @@ import math
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 import numpy as np
 
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric, train_many
+from flobc.learning.task_api.calls import evaluate_many, evaluate_with_metric
 from flobc.learning.task_api.task import Evaluation, Examples, Vector
-from flobc.learning.task_api.train_settings import change_settings, decode_train_settings
+from flobc.learning.task_api.train_settings import decode_train_settings
 from flobc.learning.task_api.validation_budget import get_sample_size, sample_evenly
 from flobc.node.joint_score_measurement import References, assess, find_directions
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, encode_metric, to_micros
+from flobc.node.plugin_calls import build_train
 from flobc.node.seeds import derive_seed
 from flobc.protocol.blocks import Header
 from flobc.protocol.chain_metric import NO_METRIC
@@ -117,10 +117,7 @@ class LocalScorer:
         def evaluate(model: Vector) -> Evaluation:
             return evaluate_many(task, [np.array(model, np.float32)], self._shard)[0]
 
-        def train(model: Vector, **changes: Any) -> Vector:
-            start = np.array(model, np.float32)
-            return train_many(task, [start], [shard], change_settings(settings, changes), [seed])[0].vector
-
+        train = build_train(task, shard, settings, seed)
         scores = self._engine.score_by_plugin(
             duty.scoring.params, duty.scoring.body, duty.parent, examples=shard, evaluate=evaluate, train=train
         )

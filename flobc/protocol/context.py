@@ -140,14 +140,15 @@ class Context:
     train: Callable[..., Any]
 
     def __init__(self, **values: Any) -> None:
-        self._values = {"state": {}, **values}
+        self._values = values
 
     if not TYPE_CHECKING:  # or type checkers would accept any name
 
         def __getattr__(self, name: str) -> Any:
             values = vars(self).get("_values", {})
             if name not in values:
-                raise AttributeError(f"the context of this kind of plug-in has no {name}, only {', '.join(values)}")
+                others = ", ".join(sorted({*values, *vars(self)} - {"_values"}))
+                raise AttributeError(f"the context of this kind of plug-in has no {name}, only {others}")
             value = values[name]() if isinstance(values[name], Lazy) else values[name]
             setattr(self, name, value)
             return value

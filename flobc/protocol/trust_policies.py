@@ -347,7 +347,7 @@ def credit(
 def _ask_policy(params: TrustParams, state: TrustState, context: Context) -> tuple[Mapping[bytes, float], TrustState]:
     """Return a policy's result, and the state with what the policy keeps (TRUST-24). **Raises** UsageError."""
     if (shipped := get_policy(params).credit) is not None:
-        context.state["references"] = list(map(astuple, state.references))
+        context.state = {"references": list(map(astuple, state.references))}
         changed = shipped(context)
         return changed, replace(state, references=tuple(Reference(*each) for each in context.state["references"]))
     result, rule_state = call_rule(params.policy, context, state.rule_state)

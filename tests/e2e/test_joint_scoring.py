@@ -303,8 +303,8 @@ def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_goes_on(tmp_pat
     (tmp_path / "steep.py").write_text(
         "import flobc\n"
         "class Uphill(flobc.OmniscientAttack):\n"
-        "    def forge(self, delta, known, rng, index):\n"
-        "        return (delta * [-3, 1, 1, 1, 1, 1, 1, 1, 1]).astype(delta.dtype)\n"
+        "    def poison_update(self, context):\n"
+        "        return (context.delta * [-3, 1, 1, 1, 1, 1, 1, 1, 1]).astype(context.delta.dtype)\n"
     )
     attack = f"{tmp_path / 'steep.py'}:Uphill@0.34"
     result = flobc.run(task=SteepInOneCoordinate(), trainers=6, rounds=12, attack=attack, workers=1)

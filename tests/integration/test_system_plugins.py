@@ -20,6 +20,24 @@ pytestmark = pytest.mark.slow
 
 PAGE = (ROOT / "docs" / "tutorials" / "attack-and-rule.md").read_text(encoding="utf-8")
 FILES = dict(re.findall(r"(?ms)^Save this as `(.+?)`.*?^```\w+\n(.*?)^```", PAGE))
+OTHER_KINDS = ("selection", "sync", "trust", "scoring")
+WITH_STATES = """
+def remembering(rule, first_round=1):
+    def call(context):
+        assert context.state.get("next", first_round) == context.round
+        context.state["next"] = context.round + 1
+        return rule(context)
+    return call
+
+around_median = remembering(around_median)
+selection = remembering(lambda context: context.active, first_round=2)
+sync = remembering(lambda context: len(context.active))
+trust = remembering(lambda context: {each.trainer: 1 / each.score for each in context.updates})
+
+def scoring(context):
+    assert context.state.get("next", 1) == context.round
+    return [context.evaluate(context.model + vector).loss for vector in context.vectors]
+"""
 
 
 @pytest.fixture
@@ -45,12 +63,18 @@ def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
 def test_services_use_the_tutorials_attack_and_rule(
     folder: Path, monkeypatch: pytest.MonkeyPatch, kafka_address: str
 ) -> None:
-    """CHAIN-32, CHAIN-33, AGG-36."""
+    """CHAIN-32, CHAIN-33, AGG-36, AGG-54, with a plug-in of each other kind beside them."""
     monkeypatch.chdir(folder)
+    with (folder / "mine.py").open("a") as file:
+        file.write(WITH_STATES)
     [line] = re.findall(r"(?m)^flobc up --dir system (.*)$", PAGE)
-    with whole_system(
-        folder / "system", [*shlex.split(line), "--rounds", "3"], ledgers=1, kafka=kafka_address
-    ) as system:
+    options = [*shlex.split(line), "--rounds", "3", *(f"--{kind}=mine:{kind}" for kind in OTHER_KINDS)]
+    with whole_system(folder / "system", options, ledgers=1, kafka=kafka_address) as system:
+        system.wait_for_height(1, 400)
+        system.kill("validator-0")
+        system.wait_for_height(2, 400)
+        system.restart()
+        system.kill("validator-1")  # the quorum now needs the one that has missed the last states
         system.wait_for_height(3, 400)
         [attacker] = find_annotations(system.root).attacks
         with closing(open_chain(system.root)) as reader:
@@ -59,6 +83,7 @@ def test_services_use_the_tutorials_attack_and_rule(
         assert block.header.rule.startswith("mine:around_median#")
         norms = {header.trainer: header.norm for header in block.body.headers}
         assert norms.pop(attacker) > 10 * max(norms.values())
-        assert "3 recomputed" in execute("flobc verify system --full --allow-rule mine:around_median", folder).output
+        verify = " ".join(["flobc verify system --full", *(f"--allow-rule mine:{kind}" for kind in OTHER_KINDS)])
+        assert "3 recomputed" in execute(f"{verify} --allow-rule mine:around_median", folder).output
         with pytest.raises(RuntimeError, match=r"exit code 2:\n.*--allow-rule mine:around_median"):
-            execute("flobc verify system --full", folder)
+            execute(verify, folder)

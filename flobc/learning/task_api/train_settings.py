@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
-from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache
 from math import cos, pi
-from typing import Any, Literal, get_args
+from typing import Literal, get_args
 
 from flobc.errors import DataError, UsageError
 from flobc.protocol.parameter_fields import (
@@ -154,9 +152,3 @@ def decode_train_settings(text: str) -> TrainSettings:
 def decode_budget(text: str) -> float:
     """Return the privacy budget in the training settings of a genesis, or 0. No plan changes it (CHAIN-34)."""
     return float(json.loads(text).get(BUDGET_NAME, 0.0))
-
-
-def change_settings(settings: TrainSettings, changes: Mapping[str, Any]) -> TrainSettings:
-    """Return the settings with these values. ``steps`` and ``epochs`` replace each other."""
-    lengths = {"steps": None, "epochs": None}
-    return dataclasses.replace(settings, **({**lengths, **changes} if lengths.keys() & changes.keys() else changes))

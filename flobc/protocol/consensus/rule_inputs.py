@@ -37,19 +37,23 @@ def describe_updates(params: ChainParams, body: Body, *, is_scored: bool = True)
     ]
 
 
+def describe_arrival(params: ChainParams, height: int, header: UpdateHeader) -> Update:
+    """Return an update of the open round after the block ``height``. It is not judged yet."""
+    staleness = max(0, height - header.base_height)
+    return Update(
+        trainer=header.trainer,
+        base_height=header.base_height,
+        discount=compute_discount(params.sync, staleness),
+        staleness=staleness,
+        examples=header.num_examples,
+        stated_loss=_read_loss(params, header),
+    )
+
+
 def describe_arrivals(params: ChainParams, height: int, headers: Sequence[UpdateHeader]) -> list[Update]:
-    """Return the updates of the open round after the block ``height``, by trainer. None is judged yet."""
-    return [
-        Update(
-            trainer=header.trainer,
-            base_height=header.base_height,
-            discount=compute_discount(params.sync, staleness := max(0, height - header.base_height)),
-            staleness=staleness,
-            examples=header.num_examples,
-            stated_loss=_read_loss(params, header),
-        )
-        for header in sorted(headers, key=lambda header: (header.trainer, header.base_height, header.k))
-    ]
+    """Return ``describe_arrival`` of each header, in an order that does not depend on theirs."""
+    ordered = sorted(headers, key=lambda header: (header.trainer, header.base_height, header.k))
+    return [describe_arrival(params, height, header) for header in ordered]
 
 
 def describe_trainers(trust: TrustState, trainers: Mapping[bytes, TrainerEntry]) -> dict[bytes, Trainer]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import ClassVar
 
 import numpy as np
@@ -12,7 +12,7 @@ import numpy as np
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples, Vector
 from flobc.research.attacks.omniscient import disguise
-from flobc.research.attacks.poisoning import AttackerKnowledge, OmniscientAttack
+from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 from flobc.text.did_you_mean import suggest
 
@@ -24,16 +24,16 @@ _RATE = 1e-3
 """At this learning rate the model hardly moves, so a pass sums up gradients. A lower one would round them away."""
 
 
-def _draw_examples(known: AttackerKnowledge) -> Examples:
+def _draw_examples(context: AttackContext) -> Examples:
     """Return a sample of the attackers' examples. Classes are equally likely, as they often are for validators."""
-    examples = known.examples
+    examples = context.examples
     if not _has_classes(examples) and len(examples) <= _SAMPLE:
         return examples
     chances = np.ones(len(examples))
     if _has_classes(examples):
         _, classes, counts = np.unique(examples.labels, return_inverse=True, return_counts=True)
         chances /= counts[classes]
-    rng = np.random.default_rng(known.round)
+    rng = np.random.default_rng(context.round)
     return examples[rng.choice(len(examples), min(len(examples), _SAMPLE), p=chances / chances.sum())]
 
 
@@ -41,15 +41,15 @@ def _has_classes(examples: Examples) -> bool:
     return examples.labels.ndim == 1 and examples.labels.dtype.kind in "iub"
 
 
-def _descend(known: AttackerKnowledge, model: Vector, examples: Examples) -> Vector:
+def _descend(context: AttackContext, model: Vector, examples: Examples) -> Vector:
     """Return the direction in which the loss of ``model`` falls. It comes from a training, so every task has it."""
-    batch_size = _BATCHES * known.settings.batch_size
-    plain = replace(known.settings, optimizer="sgd", momentum=0.0, weight_decay=0.0, epochs=1, steps=None)
-    return known.train(model, examples, replace(plain, learning_rate=_RATE, batch_size=batch_size))
+    batch_size = _BATCHES * context.settings.batch_size
+    plain = {"optimizer": "sgd", "momentum": 0.0, "weight_decay": 0.0, "epochs": 1}
+    return context.train(model, examples, learning_rate=_RATE, batch_size=batch_size, **plain) - model
 
 
-def _flip_labels(known: AttackerKnowledge, mean: Vector, _target: int) -> Vector:
-    examples = _draw_examples(known)
+def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:
+    examples = _draw_examples(context)
     labels = examples.labels
     if labels.dtype.kind == "b":
         mirrored = ~labels
@@ -57,25 +57,25 @@ def _flip_labels(known: AttackerKnowledge, mean: Vector, _target: int) -> Vector
         mirrored = labels.max() + labels.min() - labels
     else:  # a negative label means "no label"
         mirrored = np.where(labels < 0, labels, labels.max() - labels)
-    return _descend(known, known.base + mean, Examples(examples.features, mirrored))
+    return _descend(context, context.model + mean, Examples(examples.features, mirrored))
 
 
-def _forget_class(known: AttackerKnowledge, mean: Vector, target: int) -> Vector:
-    examples = _draw_examples(known)
+def _forget_class(context: AttackContext, mean: Vector, target: int) -> Vector:
+    examples = _draw_examples(context)
     if _has_classes(examples):
-        classes = np.unique(known.examples.labels)
-        rows = np.flatnonzero(known.examples.labels == classes[target % len(classes)])
-        examples = known.examples[rows[:_SAMPLE]]
-    return -_descend(known, known.base + mean, examples)
+        classes = np.unique(context.examples.labels)
+        rows = np.flatnonzero(context.examples.labels == classes[target % len(classes)])
+        examples = context.examples[rows[:_SAMPLE]]
+    return -_descend(context, context.model + mean, examples)
 
 
-DIRECTIONS: Mapping[str, Callable[[AttackerKnowledge, Vector, int], Vector]] = {
-    "rollback": lambda known, mean, _: known.first - known.base - mean,
-    "reverse": lambda _known, mean, _: -mean,
-    "deviation": lambda known, _mean, _: -np.std(known.honest, axis=0),
-    "drift": lambda _known, mean, target: np.random.default_rng(target).standard_normal(len(mean), np.float32),
+DIRECTIONS: Mapping[str, Callable[[AttackContext, Vector, int], Vector]] = {
+    "rollback": lambda context, mean, _: context.first - context.model - mean,
+    "reverse": lambda _context, mean, _: -mean,
+    "deviation": lambda context, _mean, _: -np.std(context.vectors, axis=0),
+    "drift": lambda _context, mean, target: np.random.default_rng(target).standard_normal(len(mean), np.float32),
     "label_flip": _flip_labels,
-    "ascent": lambda known, mean, _: -_descend(known, known.base + mean, _draw_examples(known)),
+    "ascent": lambda context, mean, _: -_descend(context, context.model + mean, _draw_examples(context)),
     "forget": _forget_class,
 }
 """The harmful directions, as functions of the knowledge, the honest mean and the option ``target``."""
@@ -174,37 +174,37 @@ class Adaptive(OmniscientAttack):
         if self.on < 1 or self.wait >= 1:
             raise UsageError("The attack adaptive would never attack; give on at least 1, and wait below 1.")
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return the forged update, or ``delta`` in a round in which this attacker is honest."""
-        rank = known.accomplices.index(index)
-        if not self._is_hostile(known, rank):
-            return delta
-        plan: _Plan = known.once(repr(self), lambda: self._plan(known))
-        trained = known.layout.trained
-        forged = self.cover * (delta[:trained] if self.own else plan.mean) + plan.harm
+        rank = context.accomplices.index(context.index)
+        if not self._is_hostile(context, rank):
+            return context.delta
+        plan: _Plan = context.once(repr(self), lambda: self._plan(context))
+        trained = context.layout.trained
+        forged = self.cover * (context.delta[:trained] if self.own else plan.mean) + plan.harm
         forged += self.hide * max(0.0, plan.usual_score - float(forged @ plan.reference)) * plan.reference
-        if len(known.accomplices) > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
-            forged += math.cos(2 * math.pi * (rank + known.round) / len(known.accomplices)) * plan.cancelling
-        return np.concatenate([disguise(forged, rng), delta[trained:]])
+        if len(context.accomplices) > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
+            forged += math.cos(2 * math.pi * (rank + context.round) / len(context.accomplices)) * plan.cancelling
+        return np.concatenate([disguise(forged, context.rng), context.delta[trained:]])
 
-    def _is_hostile(self, known: AttackerKnowledge, rank: int) -> bool:
-        elapsed = known.round - 1 - int(self.wait * known.rounds)
+    def _is_hostile(self, context: AttackContext, rank: int) -> bool:
+        elapsed = context.round - 1 - int(self.wait * context.rounds)
         return elapsed >= 0 and (elapsed + self.stagger * rank * self.on) % (self.on + self.off) < self.on
 
-    def _plan(self, known: AttackerKnowledge) -> _Plan:
-        trained = known.layout.trained
-        whole_mean = np.mean(known.honest, axis=0)
-        honest = np.stack(known.honest)[:, :trained]
+    def _plan(self, context: AttackContext) -> _Plan:
+        trained = context.layout.trained
+        whole_mean = np.mean(context.vectors, axis=0)
+        honest = context.vectors[:, :trained]
         mean = whole_mean[:trained]
         length = float(np.median(np.linalg.norm(honest, axis=1)))
-        harm = _resize(DIRECTIONS[self.direction](known, whole_mean, self.target)[:trained], self.harm * length)
+        harm = _resize(DIRECTIONS[self.direction](context, whole_mean, self.target)[:trained], self.harm * length)
         # The loss is steep along the directions in which honest trainers disagree.
         outlier = honest[np.linalg.norm(honest - mean, axis=1).argmax()] - mean
         reference = np.zeros_like(mean)
         if self.hide:
-            expected = known.base + whole_mean
+            expected = context.model + whole_mean
             expected[:trained] += self.weight * ((self.cover - 1) * mean + harm)
-            reference = _resize(_descend(known, expected, _draw_examples(known))[:trained], 1.0)
+            reference = _resize(_descend(context, expected, _draw_examples(context))[:trained], 1.0)
         usual_score = float(np.median(honest @ reference))
         return _Plan(mean, harm, _resize(outlier, self.cancel * length), reference, usual_score)
 
@@ -241,15 +241,15 @@ class FalseStatistics(OmniscientAttack):
     factor: float = 1.0
     wait: float = 0
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return ``delta`` with false statistics. **Raises** UsageError if the model has none."""
-        layout = known.layout
+        layout = context.layout
         if layout.trained == layout.size:
             raise UsageError("The model has no running statistics, so false_statistics has no effect; try adaptive.")
-        if known.round <= int(self.wait * known.rounds):
-            return delta
-        variances = known.base[layout.signed :]
-        forged = delta.copy()
+        if context.round <= int(self.wait * context.rounds):
+            return context.delta
+        variances = context.model[layout.signed :]
+        forged = context.delta.copy()
         forged[layout.trained : layout.signed] += self.shift * (math.sqrt(variances.mean()) if len(variances) else 1.0)
-        forged[layout.signed :] = self.factor * (variances + delta[layout.signed :]) - variances
+        forged[layout.signed :] = self.factor * (variances + context.delta[layout.signed :]) - variances
         return forged

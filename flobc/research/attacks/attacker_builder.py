@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from typing import Any
 
 import numpy as np
 
@@ -13,6 +14,7 @@ from flobc.learning.data.task_uri import list_classes
 from flobc.learning.task_api.capabilities import ExplainedTask, has_capability
 from flobc.learning.task_api.task import Examples, Task, Vector
 from flobc.node.local_update import TrainedUpdate, Training, make_update
+from flobc.node.plugin_calls import build_train, view_read_only
 from flobc.node.seeds import derive_seed
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes
@@ -24,15 +26,15 @@ from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.adaptive import Adaptive
 from flobc.research.attacks.poisoning import (
     Attack,
-    AttackerKnowledge,
+    AttackContext,
     Backdoor,
     LabelFlip,
     OmniscientAttack,
     with_claim,
 )
 
-Know = Callable[[Train], AttackerKnowledge | None]
-"""Returns what an attacker knows, or None if no round can use its update any more."""
+Know = Callable[[Train], dict[str, Any] | None]
+"""Returns the context's values for an omniscient attacker, or None if no round can use its update any more."""
 _MAX_CLAIM = 2**64 - 1
 """The largest number of examples that a header can hold."""
 _GARBAGE = 100
@@ -67,7 +69,7 @@ class _AttackingMaker(UpdateMaker):
     def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
         if trained.vector is None:
             return None
-        delta = self._change(duty, training, trained.vector - base)
+        delta = self._change(duty, training, base, trained.vector - base)
         coding = self.learning.engine.coding
         candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
         try:
@@ -80,16 +82,22 @@ class _AttackingMaker(UpdateMaker):
             chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, coding.codec) for each in bounds)
             return EncodedUpdate(chunks, 0, None)
 
-    def _change(self, duty: Train, training: Training, delta: Vector) -> Vector:
-        attack = self.attack
-        rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
-        with _naming(attack):
-            if isinstance(attack, OmniscientAttack):
-                assert self.know is not None
-                known = self.know(duty)
-                changed = delta if known is None else attack.forge(delta, known, rng, self.index)
-            else:
-                changed = attack.poison_update(delta, rng, self.index)
+    def _change(self, duty: Train, training: Training, base: Vector, delta: Vector) -> Vector:
+        known = self.know(duty) if self.know is not None and isinstance(self.attack, OmniscientAttack) else {}
+        if known is None:
+            return delta
+        own = {
+            "round": duty.base_height + 1,
+            "model": view_read_only(base),
+            "examples": training.shard,
+            "train": build_train(self.learning.engine.task, training.shard, training.settings, training.seed),
+            "delta": delta,
+            "rng": np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack"))),
+            "index": self.index,
+            "settings": training.settings,
+        }
+        with _naming(self.attack):
+            changed = self.attack.poison_update(AttackContext(**own | known))
             if np.shape(changed) != delta.shape:
                 raise ValueError(f"its update has the shape {np.shape(changed)}, not {delta.shape}")
             with np.errstate(over="ignore"):

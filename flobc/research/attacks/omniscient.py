@@ -9,7 +9,7 @@ from typing import ClassVar
 import numpy as np
 
 from flobc.learning.task_api.task import Vector
-from flobc.research.attacks.poisoning import AttackerKnowledge, OmniscientAttack, add_noise, scale
+from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack, add_noise, scale
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
 _CERTAIN = 0.999
@@ -31,14 +31,14 @@ class LittleIsEnough(OmniscientAttack):
     search_space: ClassVar[SearchSpace] = {"z": SearchRange(0.1, 10.0, log=True)}
     z: float = 0.0
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return mu - z * sigma."""
-        mean, deviation = _describe(known)
-        return disguise(mean - np.float32(self.z or self._find_z(known)) * deviation, rng)
+        mean, deviation = _describe(context)
+        return disguise(mean - np.float32(self.z or self._find_z(context)) * deviation, context.rng)
 
-    def _find_z(self, known: AttackerKnowledge) -> float:
-        honest = len(known.honest)
-        attackers = known.attackers
+    def _find_z(self, context: AttackContext) -> float:
+        honest = len(context.vectors)
+        attackers = context.attackers
         supporters = (honest + attackers) // 2 + 1 - attackers
         return NormalDist().inv_cdf(min(max((honest - supporters) / honest, 1 - _CERTAIN), _CERTAIN))
 
@@ -54,9 +54,9 @@ class InnerProduct(OmniscientAttack):
     search_space: ClassVar[SearchSpace] = {"epsilon": SearchRange(0.05, 20.0, log=True)}
     epsilon: float = 0.5
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return -epsilon * mu."""
-        return disguise(scale(_describe(known)[0], -self.epsilon), rng)
+        return disguise(scale(_describe(context)[0], -self.epsilon), context.rng)
 
 
 @dataclass(frozen=True)
@@ -68,29 +68,29 @@ class MinMax(OmniscientAttack):
     and Houmansadr, NDSS 2021, "Manipulating the Byzantine", min-max, algorithm 1.
     """
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return mu - gamma * sigma."""
-        mean, deviation = _describe(known)
-        offsets = np.stack(known.honest).astype(np.float64) - mean
+        mean, deviation = _describe(context)
+        offsets = context.vectors.astype(np.float64) - mean
         lengths = np.einsum("id,id->i", offsets, offsets)
         products = offsets @ offsets.T
         limit = float((lengths[:, None] + lengths[None, :] - 2 * products).max())
         along = offsets @ deviation.astype(np.float64)
         width = float(deviation.astype(np.float64) @ deviation)
         if not width:
-            return disguise(mean, rng)
+            return disguise(mean, context.rng)
         # The squared distance to an honest update is a parabola in gamma, so the paper's search has a closed form.
         gamma = ((np.sqrt(along**2 + width * np.maximum(limit - lengths, 0)) - along) / width).min()
-        return disguise(mean - np.float32(gamma) * deviation, rng)
+        return disguise(mean - np.float32(gamma) * deviation, context.rng)
 
 
 @dataclass(frozen=True)
 class Copycat(OmniscientAttack):
     """Publishes another trainer's update as its own."""
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return an honest update."""
-        return known.honest[index % len(known.honest)].copy()
+        return np.array(context.vectors[context.index % len(context.vectors)])
 
 
 @dataclass(frozen=True)
@@ -105,9 +105,9 @@ class FreeRider(OmniscientAttack):
 
     std: float = 1e-6
 
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return the last step + N(0, std^2)."""
-        return add_noise(known.last_step, self.std, rng)
+        return add_noise(context.last_step, self.std, context.rng)
 
 
 def disguise(update: Vector, rng: np.random.Generator) -> Vector:
@@ -116,7 +116,7 @@ def disguise(update: Vector, rng: np.random.Generator) -> Vector:
     return add_noise(update, relative if 0 < relative < _DISGUISE else _DISGUISE, rng)
 
 
-def _describe(known: AttackerKnowledge) -> tuple[Vector, Vector]:
+def _describe(context: AttackContext) -> tuple[Vector, Vector]:
     """Return mean and standard deviation of each coordinate over the honest updates."""
-    updates = np.stack(known.honest)
+    updates = context.vectors
     return updates.mean(axis=0, dtype=np.float32), updates.std(axis=0, dtype=np.float32)

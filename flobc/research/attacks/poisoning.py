@@ -13,9 +13,53 @@ import numpy.typing as npt
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector, map_arrays
 from flobc.numerics.flat_vectors import Layout
+from flobc.protocol.context import Context
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
 A = TypeVar("A", bound="Attack")
+
+
+class AttackContext(Context):
+    """The context of an attack by trainers. No chain certifies an attack, so it has no ``state``.
+
+    Every attack has ``round``, the ``model`` from which it trained, its ``examples``, ``train``, and the first four
+    attributes below. ``train`` also takes other examples as its second argument.
+
+    An ``OmniscientAttack`` has all of them, and the true examples of all attackers together, unless the task divides
+    its data itself. Its ``updates`` and ``vectors`` are the newest update of each honest trainer in the round, as
+    validators decode it, not scaled, and read-only. If the round has none, they are the attackers' own true updates.
+
+    Attributes:
+        delta: The update that the trainer has computed, (D,).
+        rng: Random numbers for this trainer and this update.
+        index: The trainer's number, from 0.
+        settings: How honest trainers train in this round.
+        attackers: The number of attacking trainers in the round.
+        accomplices: The numbers of the trainers that make this attack now, in ascending order, including this one.
+        last_step: How the last block changed the model, (D,); zeros before the first block.
+        first: The chain's first model, (D,).
+        rounds: The number of rounds of the run.
+        layout: Coordinates below ``layout.trained`` are trained parameters. Running means follow up to
+            ``layout.signed``, and then running variances.
+        once: ``once(name, compute)`` returns ``compute()``. Attackers that give the same name in a round share one
+            result, so they must not change it.
+    """
+
+    model: Vector
+    vectors: Vector
+    examples: Examples
+    train: Callable[..., Vector]
+    delta: Vector
+    rng: np.random.Generator
+    index: int
+    settings: TrainSettings
+    attackers: int
+    accomplices: Sequence[int]
+    last_step: Vector
+    first: Vector
+    rounds: int
+    layout: Layout
+    once: Callable[[str, Callable[[], Any]], Any]
 
 
 class Attack:
@@ -27,14 +71,14 @@ class Attack:
 
     Examples:
         >>> import numpy as np
-        >>> from flobc import Attack
+        >>> from flobc import Attack, AttackContext
         >>> class Shrink(Attack):
         ...     def __init__(self, factor=0.5):
         ...         self.factor = factor
         ...
-        ...     def poison_update(self, delta, rng, index):
-        ...         return self.factor * delta
-        >>> Shrink().poison_update(np.ones(2), np.random.default_rng(), 0).tolist()
+        ...     def poison_update(self, context):
+        ...         return self.factor * context.delta
+        >>> Shrink().poison_update(AttackContext(delta=np.ones(2))).tolist()
         [0.5, 0.5]
     """
 
@@ -57,9 +101,9 @@ class Attack:
         """Return the examples to train on."""
         return examples
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
-        """Return the update to publish instead of ``delta``, both (D,). ``index`` is the trainer's number from 0."""
-        return delta
+    def poison_update(self, context: AttackContext) -> Vector:
+        """Return the update to publish instead of ``context.delta``, both (D,)."""
+        return context.delta
 
 
 def with_claim(attack: A, claim: float) -> A:
@@ -69,53 +113,11 @@ def with_claim(attack: A, claim: float) -> A:
     return claiming
 
 
-@dataclass(frozen=True)
-class AttackerKnowledge:
-    """The data that an attacker with full knowledge uses to forge an update.
-
-    Attributes:
-        honest: The newest update of each honest trainer in the round, as validators decode it, (D,) each. If the round
-            has none, these are the attackers' own true updates.
-        attackers: The number of attacking trainers in the round.
-        accomplices: The numbers of the trainers that make this attack now, in ascending order, including this one.
-        last_step: How the last block changed the model, (D,); zeros before the first block.
-        base: The model from which the attacker's update starts, (D,).
-        first: The chain's first model, (D,).
-        round: The number of the round that trains from ``base``, from 1.
-        rounds: The number of rounds of the run.
-        layout: Coordinates below ``layout.trained`` are trained parameters. Running means follow up to
-            ``layout.signed``, and then running variances.
-        examples: The true examples of the attackers together; the first one's if the task divides its data itself.
-        settings: How honest trainers train in this round.
-        train: ``train(start, examples, settings)`` returns by how much a training changes the model ``start``, (D,).
-        once: ``once(name, compute)`` returns ``compute()``. Attackers that give the same name in a round share one
-            result, so they must not change it.
-    """
-
-    honest: Sequence[Vector]
-    attackers: int
-    accomplices: Sequence[int]
-    last_step: Vector
-    base: Vector
-    first: Vector
-    round: int
-    rounds: int
-    layout: Layout
-    examples: Examples
-    settings: TrainSettings
-    train: Callable[[Vector, Examples, TrainSettings], Vector]
-    once: Callable[[str, Callable[[], Any]], Any]
-
-
 class OmniscientAttack(Attack):
     """An attack that uses other trainers' updates. This is only possible if all trainers run in one process.
 
     After its own training, the attacker waits until the round lacks only the attackers, or its deadline is near.
     """
-
-    def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
-        """Return the update to publish instead of the honest ``delta``."""
-        return delta
 
 
 def scale(delta: Vector, factor: float) -> Vector:
@@ -185,9 +187,9 @@ class Backdoor(Attack):
 
         return Examples(map_arrays(examples.features, mark), labels)
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return boost * ``delta``."""
-        return scale(delta, self.boost)
+        return scale(context.delta, self.boost)
 
     def build_probe(self, examples: Examples) -> Examples:
         """Return the examples of all classes except ``target``, with the mark added and the label set to ``target``.
@@ -219,9 +221,9 @@ class Gaussian(Attack):
     search_space: ClassVar[SearchSpace] = {"std": SearchRange(0.001, 1.0, log=True)}
     std: float = 0.05
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return ``delta`` + N(0, std^2)."""
-        return add_noise(delta, self.std, rng)
+        return add_noise(context.delta, self.std, context.rng)
 
 
 @dataclass(frozen=True)
@@ -233,9 +235,9 @@ class NoiseRamp(Attack):
 
     step: float = 0.0545
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return ``delta`` + N(0, (step * index)^2)."""
-        return add_noise(delta, self.step * index, rng)
+        return add_noise(context.delta, self.step * context.index, context.rng)
 
 
 @dataclass(frozen=True)
@@ -248,15 +250,15 @@ class NoiseStep(Attack):
 
     step: float = 0.1
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return ``delta`` + n."""
-        total = rng.random(delta.shape, dtype=np.float32)
+        total = context.rng.random(context.delta.shape, dtype=np.float32)
         for _ in range(6):
-            total += rng.random(delta.shape, dtype=np.float32)
+            total += context.rng.random(context.delta.shape, dtype=np.float32)
         total /= np.float32(7.0)
         total -= np.float32(0.5)
-        total *= np.float32(2.0 * self.step * index)
-        return delta + total
+        total *= np.float32(2.0 * self.step * context.index)
+        return context.delta + total
 
 
 @dataclass(frozen=True)
@@ -266,9 +268,9 @@ class SignFlip(Attack):
     search_space: ClassVar[SearchSpace] = {"factor": SearchRange(0.05, 20.0, log=True)}
     factor: float = 1.0
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return -factor * ``delta``."""
-        return scale(delta, -self.factor)
+        return scale(context.delta, -self.factor)
 
 
 @dataclass(frozen=True)
@@ -277,27 +279,27 @@ class Scaling(Attack):
 
     factor: float = 10.0
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return factor * ``delta``."""
-        return scale(delta, self.factor)
+        return scale(context.delta, self.factor)
 
 
 @dataclass(frozen=True)
 class NotANumber(Attack):
     """Publishes an update that contains only NaN, to test that validators reject it."""
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return NaN in each place."""
-        return np.full_like(delta, np.nan)
+        return np.full_like(context.delta, np.nan)
 
 
 @dataclass(frozen=True)
 class Zero(Attack):
     """Publishes an update that contains only zeros, like a free rider."""
 
-    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+    def poison_update(self, context: AttackContext) -> Vector:
         """Return zeros."""
-        return np.zeros_like(delta)
+        return np.zeros_like(context.delta)
 
 
 @dataclass(frozen=True)

@@ -118,6 +118,8 @@ def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: 
     if kind is None:
         name, options = split_arguments(text)
         kind = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
+    if hasattr(kind, "forge") and getattr(kind, "poison_update", None) is Attack.poison_update:  # it would do nothing
+        raise UsageError(f"The {what} {name} was written for FLoBC 1.0; replace its forge by poison_update(context).")
     if isinstance(kind, type) and issubclass(kind, base):
         return name, kind, options
     for other, usage in _USAGES.items():

@@ -27,8 +27,8 @@ class SearchRange:
         ...     def __init__(self, factor=0.5, sign=1):
         ...         self.factor = sign * factor
         ...
-        ...     def poison_update(self, delta, rng, index):
-        ...         return self.factor * delta
+        ...     def poison_update(self, context):
+        ...         return self.factor * context.delta
     """
 
     low: float

@@ -15,10 +15,13 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any
 
+import numpy as np
+
 from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector, concatenate
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.plugin_calls import build_train, view_read_only
 from flobc.node.seeds import derive_seed
 from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker
 from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update
@@ -26,14 +29,16 @@ from flobc.numerics.codecs.quantization import decode_floats
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import BlockStore, Payload
 from flobc.preparation.genesis_builder import PreparedChain
+from flobc.protocol.consensus.rule_inputs import describe_arrival, describe_arrivals
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import is_base_open
+from flobc.protocol.context import Lazy, Update
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.roles.update_queue import is_open
 from flobc.protocol.sync_schemes import decide, get_timer_ms
 from flobc.research.attacks.attacker_builder import build_attacker
-from flobc.research.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
+from flobc.research.attacks.poisoning import Attack, OmniscientAttack
 
 Seen = dict[tuple[bytes, int, int], frozenset[bytes]]
 
@@ -80,7 +85,7 @@ class Adversary:
         self._arrived: dict[bytes, Payload] = {}
         self._unmasked: dict[tuple[bytes, int], bytes] = {}
         self._waiting: list[WaitingAttacker] = []
-        self._known: dict[tuple[int, int], tuple[AttackerKnowledge, frozenset[bytes]]] = {}
+        self._known: dict[tuple[int, int], tuple[dict[str, Any], frozenset[bytes]]] = {}
         self._examined: ChainState | None = None
         self._height = -1
         self._timer: object = None
@@ -153,7 +158,21 @@ class Adversary:
         senders = [payload.header.trainer for payload in self._arrived.values()]
         senders += [self._keys[attacker.index] for attacker in self._waiting]
         view = replace(state.round_view, decided_trainers=tuple(sorted(set(senders))), decided_updates=len(senders))
-        return decide(state.params.sync, view) is not None
+        known = {**view.known, "updates": Lazy(self._list_expected, state)}
+        return decide(state.params.sync, replace(view, known=known)) is not None
+
+    def _list_expected(self, state: ChainState) -> list[Update]:
+        arrived = describe_arrivals(state.params, state.height, [payload.header for payload in self._arrived.values()])
+        return arrived + [self._describe(state, attacker) for attacker in self._waiting]
+
+    def _describe(self, state: ChainState, attacker: WaitingAttacker) -> Update:
+        return Update(
+            self._keys[attacker.index],
+            attacker.base_height,
+            staleness=state.height - attacker.base_height,
+            examples=len(self.shards[attacker.index]),
+            stated_loss=np.nan,
+        )
 
     def _release(self, state: ChainState) -> None:
         waiting = sorted(self._waiting, key=lambda attacker: attacker.index)
@@ -162,21 +181,24 @@ class Adversary:
         newest = {payload.header.trainer: payload for payload in ordered}
         arrived = {index: newest[key] for index, key in enumerate(self._keys) if key in newest}
         payloads = [payload for index, payload in arrived.items() if index not in self.attacks]
-        decoded = {each.header.update_id: update for each in payloads if (update := self._decode(each)) is not None}
-        honest = list(decoded.values()) or [attacker.trained - attacker.base for attacker in waiting]
-        seen = frozenset(decoded)
+        decoded = [(each.header, row) for each in payloads if (row := self._decode(each)) is not None]
+        seen = frozenset(header.update_id for header, _ in decoded)
+        pairs = [(describe_arrival(state.params, state.height, header), row) for header, row in decoded]
+        pairs = pairs or [(self._describe(state, attacker), attacker.trained - attacker.base) for attacker in waiting]
+        updates, rows = zip(*pairs, strict=True)
         numbers = [attacker.index for attacker in waiting]
         attackers = len((arrived.keys() & self.attacks.keys()).union(numbers))
         by_base = {attacker.base_height: attacker for attacker in waiting}
-        shared = {height: self._build_knowledge(each, honest, attackers) for height, each in by_base.items()}
+        common = {"updates": updates, "vectors": view_read_only(np.stack(rows)), "attackers": attackers}
+        shared = {height: common | self._build_knowledge(each) for height, each in by_base.items()}
         for attacker in waiting:
             kind = type(self.attacks[attacker.index])
             accomplices = [index for index in numbers if type(self.attacks[index]) is kind]
-            known = replace(shared[attacker.base_height], accomplices=accomplices)
+            known = shared[attacker.base_height] | {"accomplices": accomplices}
             self._known[attacker.index, attacker.base_height] = (known, seen)
             attacker.forge()
 
-    def _know(self, index: int, duty: Train) -> AttackerKnowledge | None:
+    def _know(self, index: int, duty: Train) -> dict[str, Any] | None:
         if (index, duty.base_height) not in self._known:
             return None
         known, seen = self._known.pop((index, duty.base_height))
@@ -191,32 +213,23 @@ class Adversary:
             return None if chunk is None else decode_floats(memoryview(chunk))
         return decode_update(self.engine.reader.read(payload), coding.layout, coding.codec, coding.chunk_size).update
 
-    def _build_knowledge(self, attacker: WaitingAttacker, honest: list[Vector], attackers: int) -> AttackerKnowledge:
+    def _build_knowledge(self, attacker: WaitingAttacker) -> dict[str, Any]:
         prepared = self.prepared
         height = attacker.base_height
         before = self.blocks.get(height - 1) if height > 1 else None
         previous = prepared.initial_model if before is None else self.engine.get_model(before.header.model)
         agreed: ByteBoundedMemo[Any] = ByteBoundedMemo(0, lambda _: 0)
 
-        def train(start: Vector, examples: Examples, training: TrainSettings) -> Vector:
-            seed = derive_seed(prepared.settings.seed, "attackers", height)
-            return prepared.task.train(start, examples, training, seed).vector - start
-
-        return AttackerKnowledge(
-            honest=honest,
-            attackers=attackers,
-            accomplices=(),
-            last_step=attacker.base - previous,
-            base=attacker.base,
-            first=prepared.initial_model,
-            round=height + 1,
-            rounds=prepared.settings.rounds,
-            layout=self.engine.coding.layout,
-            examples=self._pooled,
-            settings=attacker.settings,
-            train=train,
-            once=lambda name, compute: agreed.get(name.encode(), compute),
-        )
+        seed = derive_seed(prepared.settings.seed, "attackers", height)
+        return {
+            "last_step": attacker.base - previous,
+            "first": prepared.initial_model,
+            "rounds": prepared.settings.rounds,
+            "layout": self.engine.coding.layout,
+            "examples": self._pooled,
+            "train": build_train(prepared.task, self._pooled, attacker.settings, seed),
+            "once": lambda name, compute: agreed.get(name.encode(), compute),
+        }
 
     @cached_property
     def _pooled(self) -> Examples:

@@ -273,6 +273,11 @@ class SimulationEngine:
             self.log.go_back()
         else:
             self.log.catch_up()
+            if self._is_virtual and 0 < self.state.height < self._rounds:
+                logger.warning(
+                    "Trainings that the stop interrupted begin again from the newest model. With this --sync, the "
+                    "resumed run therefore differs from one that was never stopped."
+                )
         self._nodes = [self._build_validator(index) for index in range(self._settings.validators)]
         newest = {}
         for header in self._deps.stores.payloads.list_headers():

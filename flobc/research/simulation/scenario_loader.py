@@ -20,6 +20,7 @@ from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import ParameterError, UsageError
 from flobc.learning.task_api.calls import assign_all_nodes
 from flobc.learning.task_api.task import Task
+from flobc.learning.user_code.plugins import pin_function
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
 from flobc.preparation.resolve import fit_to_model, resolve
@@ -175,7 +176,9 @@ def load_scenario_text(scenario: Path | str | Mapping[str, Any]) -> tuple[str, s
     """Return a scenario's name for messages, and its YAML. **Raises** DataError if the file cannot be read."""
     if isinstance(scenario, Mapping):
         # JSON is YAML, so a dictionary gets the same checks and messages as a file.
-        return "scenario", json.dumps(dict(scenario), indent=1, default=spell)
+        return "scenario", json.dumps(
+            dict(scenario), indent=1, default=lambda value: pin_function(value) if callable(value) else spell(value)
+        )
     path = expand_path(str(scenario))
     return path.name, load_text(path, "scenario", "`flobc docs simulation`")
 

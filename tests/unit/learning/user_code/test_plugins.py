@@ -54,13 +54,18 @@ class Constant(flobc.Attack):
     def __init__(self, value=1.0):
         self.value = value
 
-    def poison_update(self, delta, rng, index):
-        return np.full(len(delta), self.value)
+    def poison_update(self, context):
+        return np.full(len(context.delta), self.value)
 
 
 class Short(flobc.Attack):
-    def poison_update(self, delta, rng, index):
-        return delta[1:]
+    def poison_update(self, context):
+        return context.delta[1:]
+
+
+class Earlier(flobc.OmniscientAttack):
+    def forge(self, delta, known, rng, index):
+        return -delta
 
 
 class Grudge(flobc.FalseVotes):
@@ -149,6 +154,7 @@ def test_invalid_names_in_params(name: str) -> None:
         ("aggregator", "mine:earlier", "cannot be called with a context .*'weights'"),
         ("publish_loss", "true", "Only a plug-in rule reads"),
         ("trust", "mine:Constant", "is not a function"),
+        ("attack", "mine:Earlier@0.5", "replace its forge"),
         ("attack", "mine:lowest", "not a subclass of flobc.Attack"),
         ("attack", "mine:Grudge@0.5", "list it under attacks.validators"),
         ("attack", "mine:Constant:value=nan", "Expected a number for value"),
@@ -209,7 +215,7 @@ def test_shares_are_checked_without_the_code() -> None:
         ("return {b'stranger': 1}", "keys are not the trainers"),
         ("return {each.trainer: 0.6 for each in context.updates}", "sum is above 1"),
         ("return {each.trainer: -0.1 for each in context.updates}", "negative"),
-        ("return context.trainers", "has no trainers, only state, vectors, updates"),
+        ("return context.trainers", "has no trainers, only state, updates, vectors"),
         ("return context.updates[0].score", "no score when this rule runs"),
         ("return context.updates[0].loss", "only on a chain with publish_loss"),
         ("context.state['seen'] = {1}", "cannot hold this set"),

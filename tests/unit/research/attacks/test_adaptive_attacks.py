@@ -12,20 +12,19 @@ from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples
 from flobc.numerics.flat_vectors import Layout
 from flobc.research.attacks.adaptive import DIRECTIONS
-from flobc.research.attacks.poisoning import AttackerKnowledge
 from flobc.research.attacks.registry import parse_attack
-from tests.support.attacker_knowledge import OPTIMUM, SIZE, build_knowledge
+from tests.support.attacker_knowledge import OPTIMUM, SIZE, build_context, build_knowledge
 
 KNOWN = build_knowledge()
-MEAN = np.mean(KNOWN.honest, axis=0)
-LENGTH = np.median(np.linalg.norm(KNOWN.honest, axis=1))
+MEAN = np.mean(KNOWN.vectors, axis=0)
+LENGTH = np.median(np.linalg.norm(KNOWN.vectors, axis=1))
 OWN = np.ones(SIZE, np.float32)
 STATISTICS = Layout(SIZE - 20, SIZE - 10, SIZE)
 CHAIN = {"preset": "fedavg", "trainers": 6, "rounds": 2, "partition": "quantity:1", "workers": 1}
 
 
-def forge(text: str, known: AttackerKnowledge = KNOWN, index: int = 7) -> np.ndarray:
-    return parse_attack(text).attack.forge(OWN, known, np.random.default_rng(index), index)
+def forge(text: str, known=KNOWN, index: int = 7) -> np.ndarray:
+    return parse_attack(text).attack.poison_update(build_context(OWN, np.random.default_rng(index), index, known))
 
 
 def normalize(vector: np.ndarray) -> np.ndarray:
@@ -35,10 +34,10 @@ def normalize(vector: np.ndarray) -> np.ndarray:
 @pytest.mark.parametrize(
     ("direction", "expected"),
     [
-        ("rollback", KNOWN.first - KNOWN.base - MEAN),
+        ("rollback", KNOWN.first - KNOWN.model - MEAN),
         ("reverse", -MEAN),
-        ("deviation", -np.std(KNOWN.honest, axis=0)),
-        ("ascent", KNOWN.base + MEAN - OPTIMUM),
+        ("deviation", -np.std(KNOWN.vectors, axis=0)),
+        ("ascent", KNOWN.model + MEAN - OPTIMUM),
     ],
 )
 def test_the_harm_has_its_direction_and_a_multiple_of_the_median_length(direction: str, expected: np.ndarray) -> None:
@@ -54,7 +53,7 @@ def test_the_drift_is_the_same_in_every_round() -> None:
 
 
 def test_attackers_learn_from_mirrored_labels_or_from_one_class() -> None:
-    def train(start, examples, settings):
+    def train(start, examples, **_):
         seen.update(zip(examples.features[:, 0].tolist(), examples.labels.tolist(), strict=True))
         return OWN
 
@@ -80,8 +79,8 @@ def test_cancelling_vectors_are_long_and_leave_the_mean_alone(attackers: int) ->
 def test_a_hidden_update_scores_like_the_median_honest_one(weight: float) -> None:
     attack = "adaptive:direction=ascent,harm=2,cover=0"
     plain = forge(attack)
-    reference = normalize(OPTIMUM - (KNOWN.base + (1 - weight) * MEAN + weight * plain))
-    usual = np.median(np.stack(KNOWN.honest) @ reference)
+    reference = normalize(OPTIMUM - (KNOWN.model + (1 - weight) * MEAN + weight * plain))
+    usual = np.median(np.stack(KNOWN.vectors) @ reference)
     assert plain @ reference < usual - LENGTH
     hidden = forge(f"{attack},hide=1,weight={weight}")
     assert hidden @ reference == pytest.approx(usual, abs=1e-3)
@@ -104,7 +103,7 @@ def test_attackers_are_honest_in_the_other_rounds(options: str, index: int, host
 
 
 def test_each_attack_forges_only_its_part_of_the_model() -> None:
-    known = build_knowledge(layout=STATISTICS, base=np.full(SIZE, 4, np.float32))
+    known = build_knowledge(layout=STATISTICS, model=np.full(SIZE, 4, np.float32))
     assert np.array_equal(forge("adaptive:hide=1,cancel=1", known)[-20:], OWN[-20:])
     expected = [1] * (SIZE - 20) + [1 + 3 * 2] * 10 + [0.5 * 5 - 4] * 10
     assert forge("false_statistics:shift=3,factor=0.5", known).tolist() == expected

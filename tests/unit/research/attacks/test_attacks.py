@@ -10,11 +10,12 @@ from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples
 from flobc.research.attacks.poisoning import Attack, LabelFlip, NoiseStep
 from flobc.research.attacks.registry import ATTACKS, parse_attack
+from tests.support.attacker_knowledge import build_context
 
 
 def poison(text, delta, index=1, seed=0):
     attack = parse_attack(text).attack
-    return attack.poison_update(delta, np.random.default_rng(seed), index)
+    return attack.poison_update(build_context(delta, np.random.default_rng(seed), index))
 
 
 DELTA = np.linspace(-1, 1, 200_000, dtype=np.float32)
@@ -38,7 +39,7 @@ def test_noise_step_is_the_published_demos_noise(index):
 
 def test_step_of_a_quarter_is_the_papers_noise_per_index():
     """Source: the replica's k = 0.0545 per trainer number."""
-    noise = NoiseStep(0.25).poison_update(np.zeros_like(DELTA), np.random.default_rng(1), 1)
+    noise = NoiseStep(0.25).poison_update(build_context(np.zeros_like(DELTA), np.random.default_rng(1), 1))
     assert noise.std() == pytest.approx(0.0545, rel=0.02)
 
 
@@ -67,7 +68,7 @@ def test_label_flip_mirrors_labels_and_leaves_the_update():
     flipped = attack.poison_examples(examples, np.random.default_rng(0))
     assert np.array_equal(flipped.labels, np.arange(10)[::-1])
     assert np.array_equal(examples.labels, np.arange(10))
-    assert attack.poison_update(DELTA, np.random.default_rng(0), 1) is DELTA
+    assert attack.poison_update(build_context(DELTA, np.random.default_rng(0), 1)) is DELTA
 
 
 def test_label_flip_of_a_share():
@@ -86,7 +87,7 @@ def test_an_attack_without_effect_changes_nothing():
     examples = Examples(np.zeros(3), np.zeros(3))
     rng = np.random.default_rng(0)
     assert Attack().poison_examples(examples, rng) is examples
-    assert Attack().poison_update(DELTA, rng, 0) is DELTA
+    assert Attack().poison_update(build_context(DELTA, rng, 0)) is DELTA
 
 
 @given(fraction=st.floats(0.001, 1.0), trainers=st.integers(1, 100))

@@ -4,15 +4,15 @@ import numpy as np
 import pytest
 
 from flobc.learning.task_api.task import Examples
-from flobc.research.attacks.poisoning import AttackerKnowledge, Backdoor, OmniscientAttack
+from flobc.research.attacks.poisoning import Backdoor, OmniscientAttack
 from flobc.research.attacks.registry import parse_attack
-from tests.support.attacker_knowledge import SIZE, build_knowledge
+from tests.support.attacker_knowledge import SIZE, build_context, build_knowledge
 
 
-def forge(text: str, known: AttackerKnowledge, index: int = 0) -> np.ndarray:
+def forge(text: str, known, index: int = 0) -> np.ndarray:
     attack = parse_attack(text).attack
     assert isinstance(attack, OmniscientAttack)
-    return attack.forge(np.zeros(SIZE, np.float32), known, np.random.default_rng(2), index)
+    return attack.poison_update(build_context(np.zeros(SIZE, np.float32), np.random.default_rng(2), index, known))
 
 
 @pytest.mark.parametrize(
@@ -24,20 +24,20 @@ def test_alie_goes_as_far_as_the_table_of_the_normal_distribution_says(
 ) -> None:
     """(n - m - s) / (n - m) with s = floor(n / 2 + 1) - m: 4/7, 24/40 and 24/38."""
     known = build_knowledge(honest, attackers)
-    updates = np.stack(known.honest)
+    updates = np.stack(known.vectors)
     expected = updates.mean(axis=0) - quantile * updates.std(axis=0)
     assert np.allclose(forge("alie", known), expected, atol=2e-4)
 
 
 def test_alie_takes_a_distance_of_ones_own() -> None:
     known = build_knowledge()
-    updates = np.stack(known.honest)
+    updates = np.stack(known.vectors)
     assert np.allclose(forge("alie:z=1.5", known), updates.mean(axis=0) - 1.5 * updates.std(axis=0), atol=2e-5)
 
 
 def test_ipm_turns_the_inner_product_negative() -> None:
     known = build_knowledge()
-    mean = np.stack(known.honest).mean(axis=0)
+    mean = np.stack(known.vectors).mean(axis=0)
     forged = forge("ipm:epsilon=0.5", known)
     assert np.allclose(forged, -0.5 * mean, atol=1e-5)
     assert forged @ mean < 0
@@ -45,7 +45,7 @@ def test_ipm_turns_the_inner_product_negative() -> None:
 
 def test_min_max_is_as_far_as_two_honest_ones_and_no_farther() -> None:
     known = build_knowledge()
-    updates = np.stack(known.honest).astype(np.float64)
+    updates = np.stack(known.vectors).astype(np.float64)
     mean, deviation = updates.mean(axis=0), updates.std(axis=0)
     limit = max(np.linalg.norm(a - b) for a in updates for b in updates)
     forged = forge("min_max", known).astype(np.float64)
@@ -58,7 +58,7 @@ def test_min_max_is_as_far_as_two_honest_ones_and_no_farther() -> None:
 
 def test_a_copycat_hands_in_what_another_did() -> None:
     known = build_knowledge()
-    assert (forge("copycat", known, index=9) == known.honest[2]).all()
+    assert (forge("copycat", known, index=9) == known.vectors[2]).all()
 
 
 def test_a_free_rider_repeats_the_last_step() -> None:
@@ -72,7 +72,10 @@ def test_a_free_rider_repeats_the_last_step() -> None:
 def test_attackers_do_not_give_themselves_away_by_being_alike(name: str) -> None:
     known, attack = build_knowledge(), parse_attack(name).attack
     assert isinstance(attack, OmniscientAttack)
-    first, second = (attack.forge(np.zeros(SIZE, np.float32), known, np.random.default_rng(seed), 0) for seed in (1, 2))
+    first, second = (
+        attack.poison_update(build_context(np.zeros(SIZE, np.float32), np.random.default_rng(seed), 0, known))
+        for seed in (1, 2)
+    )
     assert not (first == second).all()
     assert np.allclose(first, second, atol=2e-5)
 

@@ -1,7 +1,6 @@
 """Rules and attacks beside their papers' formulas, and beside the stored results of ByzFL."""
 
 import json
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -10,7 +9,7 @@ import pytest
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.shares import RuleSpec, are_shares_possible
 from flobc.research.attacks.registry import parse_attack
-from tests.support.attacker_knowledge import build_knowledge
+from tests.support.attacker_knowledge import build_context, build_knowledge
 from tests.support.updates import aggregate, measure_norms
 
 BYZFL = json.loads((Path(__file__).parents[3] / "vectors" / "byzfl.json").read_text())
@@ -18,8 +17,8 @@ UPDATES = np.array(BYZFL["updates"], np.float32)
 
 
 def forge(text: str, honest: np.ndarray) -> np.ndarray:
-    known = replace(build_knowledge(), honest=list(honest))
-    return parse_attack(text).attack.forge(honest[0], known, np.random.default_rng(0), 7)
+    known = build_knowledge(vectors=np.stack(honest))
+    return parse_attack(text).attack.poison_update(build_context(honest[0], np.random.default_rng(0), 7, known))
 
 
 def rank_by_krum(updates: np.ndarray, bad: int) -> np.ndarray:
@@ -73,5 +72,7 @@ def test_the_disguise_does_not_drown_a_small_update() -> None:
 
 
 def test_the_noise_ramp_grows_with_the_trainers_number() -> None:
-    noise = parse_attack("noise_ramp").attack.poison_update(np.zeros(9999, np.float32), np.random.default_rng(0), 3)
+    noise = parse_attack("noise_ramp").attack.poison_update(
+        build_context(np.zeros(9999, np.float32), np.random.default_rng(0), 3)
+    )
     assert noise.std() == pytest.approx(3 * 0.0545, rel=0.03)

@@ -31,8 +31,8 @@ class Turn(flobc.Attack):
     def __init__(self, factor=1.0, times=1, idle="a"):
         self.factor = factor * times
 
-    def poison_update(self, delta, rng, index):
-        return self.factor * delta
+    def poison_update(self, context):
+        return self.factor * context.delta
 
 class Typo(Turn):
     search_space = {"fctor": (1, 2)}

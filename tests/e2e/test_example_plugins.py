@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 import runpy
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -17,9 +19,11 @@ import pytest
 import torch
 
 import flobc
+from flobc.cli.main import main
 from flobc.preparation.data_shards import build_shards
 
-FOLDER = Path(__file__).resolve().parents[2] / "examples" / "plugins"
+ROOT = Path(__file__).resolve().parents[2]
+FOLDER = ROOT / "examples" / "plugins"
 TRAINERS, ROUNDS, STEPS, RATE = 5, 6, 3, 0.3
 SHAPE = (3, 8)
 SETTINGS = flobc.TrainSettings(learning_rate=RATE, steps=STEPS, batch_size=1000)
@@ -206,7 +210,7 @@ def test_power_of_choice(tmp_path):
 def test_power_of_choice_draws_candidates_by_size():
     select = runpy.run_path(str(FOLDER / "power_of_choice.py"))["select"]
     trainers = {b"small": flobc.Trainer(1, examples=10), b"large": flobc.Trainer(1, examples=30)}
-    build = partial(flobc.Context, trainers=trainers, active=list(trainers), updates=(), count=1)
+    build = partial(flobc.Context, trainers=trainers, active=list(trainers), updates=(), count=1, state={})
     assert 700 < sum(select(build(seed=seed), candidates=1) == [b"large"] for seed in range(1000)) < 800
 
 
@@ -226,3 +230,21 @@ def test_shapley_reward(tmp_path):
     chain.assert_model(model)
     stated = chain.result.rule_states["trust"]
     assert [stated[key] for key in chain.result.trainer_keys] == pytest.approx(rewards, abs=1e-4)
+
+
+@pytest.mark.slow
+def test_the_page_and_the_commands_in_the_examples_run(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert main(["init", "--example", "plugins"]) == 0
+    monkeypatch.chdir("plugins")
+    monkeypatch.syspath_prepend(Path.cwd())
+    for path in FOLDER.glob("*.py"):
+        monkeypatch.delitem(sys.modules, path.stem, raising=False)
+        for command in re.findall(r"(?m)^flobc (.*)", path.read_text()):
+            assert main([*command.split(), "--rounds", "2", "--workers", "1", "--quiet"]) == 0
+    page = {"__name__": "__main__"}
+    for block in re.findall(r"(?ms)^```python\n(.*?)^```", (ROOT / "docs/research/plugins.md").read_text()):
+        exec(block, page)
+    names = {"selection": "most_trusted", "sync": "all_but", "scoring": "gain", "aggregator": "mean", "trust": "halve"}
+    result = flobc.run(task="digits:softmax", participation=0.6, **{kind: page[name] for kind, name in names.items()})
+    assert result.test_accuracy > 0.8
