@@ -16,7 +16,7 @@ from flobc.ports.telemetry import Meter
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.sync_schemes import SyncParams
+from flobc.protocol.sync_schemes import SELECTIONS, SyncParams
 from flobc.runtime.chain_metrics import count_notices
 from flobc.runtime.health_issues import HealthIssues
 
@@ -139,6 +139,10 @@ class Participation:
                 self._health_issues.clear(self._name)
         elif self._useless or state.height - max(self._begun, entry.admitted_height) < span:
             return
+        elif (
+            self._published < state.height - span and state.params.sync.selection not in SELECTIONS and not entry.missed
+        ):
+            self._health_issues.report(self._name, f"the chain's --selection has not drawn it for {span} rounds.")
         elif self._published < state.height - span:
             self._health_issues.report(self._name, self._explain_silence(span))
         else:

@@ -13,6 +13,7 @@ import pytest
 from bench.tutorials.pages import ROOT, execute, list_commands, read_metric
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
+from tests.support import round_gate
 from tests.support.system import whole_system
 from tests.support.warm_python import warm_up
 
@@ -33,6 +34,12 @@ around_median = remembering(around_median)
 selection = remembering(lambda context: context.active, first_round=2)
 sync = remembering(lambda context: len(context.active))
 trust = remembering(lambda context: {each.trainer: 1 / each.score for each in context.updates})
+
+def poison_in_turn(self, context, poison=Drift.poison_update):
+    runpy.run_path(GATE)["wait_for_round"](context.round)
+    return poison(self, context)
+
+Drift.poison_update = poison_in_turn
 
 def scoring(context):
     assert context.state.get("next", 1) == context.round
@@ -66,7 +73,7 @@ def test_services_use_the_tutorials_attack_and_rule(
     """CHAIN-32, CHAIN-33, AGG-36, AGG-54, with a plug-in of each other kind beside them."""
     monkeypatch.chdir(folder)
     with (folder / "mine.py").open("a") as file:
-        file.write(WITH_STATES)
+        file.write(f"import runpy\nGATE = {round_gate.__file__!r}\n{WITH_STATES}")
     [line] = re.findall(r"(?m)^flobc up --dir system (.*)$", PAGE)
     options = [*shlex.split(line), "--rounds", "3", *(f"--{kind}=mine:{kind}" for kind in OTHER_KINDS)]
     with whole_system(folder / "system", options, ledgers=1, kafka=kafka_address) as system:

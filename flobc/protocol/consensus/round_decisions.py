@@ -52,6 +52,7 @@ from flobc.protocol.consensus.state import (
     KnownHeader,
     PendingUpdate,
     ScoringRound,
+    build_round_view,
     find_oldest_open_base,
     get_active_trainers,
     is_decided,
@@ -69,7 +70,7 @@ from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
-from flobc.protocol.sync_schemes import ask_scheme, compute_discount, decide, is_base_allowed
+from flobc.protocol.sync_schemes import SCHEMES, ask_scheme, compute_discount, decide, is_base_allowed
 
 MAX_NORM = 2**64 - 1
 
@@ -91,8 +92,6 @@ def close_if_due(state: ChainState) -> ChainState:
         return state
     closing = Closing[reason.upper()]
     body = _decide_updates(state)
-    _, scheme_state = ask_scheme(state.params.sync, state.round_view)
-    state = replace(state, core=replace(state.core, scheme_state=scheme_state))
     state = update_statuses(state, closing, body.decisions)
     if state.core.cohort is not None:
         scoring = start_unmasking(state, state.core.cohort, body, closing)
@@ -359,6 +358,9 @@ def _close(
     next_core = _open_next_round(state, replace(core, trust=credit_round(state, body, evidence)), body)
     if core.initial_loss is None:
         next_core = replace(next_core, initial_loss=loss)
+    if state.params.sync.scheme not in SCHEMES or core.scheme_state:
+        _, kept = ask_scheme(state.params.sync, build_round_view(state, body.headers))
+        next_core = replace(next_core, scheme_state=kept)
     scheduled = core.scheduled if closing is Closing.RECONFIGURATION or is_due(state) else None
     if scheduled is not None:
         next_core = carry_out(state, scheduled, next_core)

@@ -55,7 +55,7 @@ def test_the_drift_is_the_same_in_every_round() -> None:
 def test_attackers_learn_from_mirrored_labels_or_from_one_class() -> None:
     def train(start, examples, **_):
         seen.update(zip(examples.features[:, 0].tolist(), examples.labels.tolist(), strict=True))
-        return OWN
+        return start + OWN
 
     labels = np.arange(60) % 3
     known = build_knowledge(examples=Examples(labels[:, None], labels), train=train)

@@ -8,9 +8,10 @@ from hypothesis import strategies as st
 from flobc.config.attack_notation import AttackSpec
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Examples
+from flobc.numerics.flat_vectors import Layout
 from flobc.research.attacks.poisoning import Attack, LabelFlip, NoiseStep
 from flobc.research.attacks.registry import ATTACKS, parse_attack
-from tests.support.attacker_knowledge import build_context
+from tests.support.attacker_knowledge import SIZE, build_context, build_knowledge
 
 
 def poison(text, delta, index=1, seed=0):
@@ -54,12 +55,14 @@ def test_deterministic_attacks():
 
 @pytest.mark.parametrize("name", ATTACKS)
 def test_attacks_are_seeded_keep_the_form_and_spare_their_input(name):
-    before = DELTA.copy()
-    first, second = poison(name, DELTA), poison(name, DELTA)
+    delta = DELTA[:SIZE].copy()
+    known = build_knowledge(layout=Layout(SIZE - 2, SIZE - 1, SIZE), model=np.ones(SIZE, np.float32))
+    contexts = [build_context(delta, np.random.default_rng(0), known.accomplices[0], known) for _ in range(2)]
+    first, second = map(parse_attack(name).attack.poison_update, contexts)
     assert first.dtype == np.float32
-    assert first.shape == DELTA.shape
+    assert first.shape == delta.shape
     assert first.tobytes() == second.tobytes()
-    assert np.array_equal(DELTA, before)
+    assert np.array_equal(delta, DELTA[:SIZE])
 
 
 def test_label_flip_mirrors_labels_and_leaves_the_update():
