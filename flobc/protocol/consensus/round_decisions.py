@@ -43,7 +43,7 @@ from flobc.protocol.consensus.cohorts import draw_cohort, needs_new_cohort
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
-from flobc.protocol.consensus.rule_inputs import describe_trainers, describe_updates
+from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, find_evidence, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -372,7 +372,7 @@ def _close(
         in_force.params.sync.selection,
         core.selection_state,
         round=next_core.height + 1,
-        updates=Lazy(describe_updates, state.params, body),
+        updates=Lazy(lambda: tuple(describe_judged(state.params, body).values())),
         trainers=Lazy(describe_trainers, next_core.trust, next_core.trainers),
     )
     samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed, selection)

@@ -37,6 +37,13 @@ def describe_updates(params: ChainParams, body: Body, *, is_scored: bool = True)
     ]
 
 
+def describe_judged(params: ChainParams, body: Body) -> dict[int, Update]:
+    """Return a closed round's updates by position, without the copies and superseded ones that no validator scored."""
+    pairs = enumerate(zip(body.decisions, describe_updates(params, body), strict=True))
+    scores_all = params.scoring.mode == "alone"
+    return {index: update for index, (item, update) in pairs if scores_all or item.is_scored or item.is_rejected}
+
+
 def describe_arrival(params: ChainParams, height: int, header: UpdateHeader) -> Update:
     """Return an update of the open round after the block ``height``. It is not judged yet."""
     staleness = max(0, height - header.base_height)

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from flobc.protocol.blocks import Body
-from flobc.protocol.consensus.rule_inputs import describe_trainers, describe_updates
+from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.context import Lazy, Update
 from flobc.protocol.encoding import replace_fields
@@ -32,7 +32,7 @@ def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> 
     }
     results = [
         replace_fields(item, evidence_ppm=evidence.get(index, PPM if item.accepted else -MAX_EVIDENCE))
-        for index, item in enumerate(describe_updates(state.params, body))
+        for index, item in describe_judged(state.params, body).items()
         if item.trainer not in core.convicted
     ]
     failed = partial(Update, fault=True, accepted=False, used=False, scores_ppm={}, stated_loss=math.nan)

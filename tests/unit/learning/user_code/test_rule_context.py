@@ -187,3 +187,19 @@ def test_no_loss_leaves_a_trainer_unless_the_chain_asks():
     assert {header.loss for header in run(aggregator=run_cell()).state.head.body.headers} == {None}
     with pytest.raises(UsageError, match="No noise protects"):
         run(aggregator=run_cell(), publish_loss=True, dp_epsilon=1)
+
+
+def test_a_policy_gets_no_update_that_nobody_scored():
+    """TRUST-24, SYNC-20: trainers publish several updates while the round waits for its deadline."""
+
+    def wait(context):
+        context.state.setdefault("rounds", []).append(context.round)
+
+    def keep(context):
+        context.state["scores"] = [update.score for update in context.updates]
+        return {}
+
+    result = run(sync=wait, scoring=lambda context: [7] * len(context.updates), trust=keep)
+    assert len(result.state.head.body.decisions) > 4
+    assert result.rule_states["trust"] == {"scores": [7] * 4}
+    assert result.rule_states["sync"] == {"rounds": [1, 2, 3]}
