@@ -154,7 +154,7 @@ def verify(
         plugins.allow_rules([plugins.pin_function(rule) if callable(rule) else rule])
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
-    with closing(reader):
+    with closing(reader), plugins.explaining_changed_functions(reader.genesis.params):
         require_chain_id(reader.genesis, expected)
         report = verify_segments(segments, full=full, head=pinned)
     require_complete(report)

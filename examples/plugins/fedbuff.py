@@ -9,8 +9,7 @@ import numpy as np
 def wait(context, size=4):
     """Close a round when the buffer is full. Updates beyond `size` count towards the next round."""
     buffered = context.state.get("buffered", 0)
-    senders = {update.trainer for update in context.updates}  # a round uses only each trainer's newest update
-    context.state["buffered"] = (buffered + len(senders)) % size
+    context.state["buffered"] = (buffered + sum(update.used for update in context.updates)) % size
     return min(size - buffered, len(context.active))
 
 

@@ -17,7 +17,7 @@ _ADVICE = {
     "too_few": "Fix the trainers that are rejected, because the updates of {} alone are too few for a step.",
     "clipped": "Check the scale of the data of {}, whose updates are shortened.",
     "stale": "Find a faster machine for {}, whose updates arrive late.",
-    "reweighted": "Check the data of {}, whose updates differ from the majority.",
+    "reweighted": "Check the data of {}, whose weight the aggregation rule lowers.",
     "equal": "Check that equal weights are fair to {}, with far more examples than others.",
     "claim": "Check the size of {} and agree on it, because such a large claim counts only in part.",
     "trust": "Check the data of {}, whose updates get little weight.",

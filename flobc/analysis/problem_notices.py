@@ -67,7 +67,7 @@ _LEFT_OUT = {
     "not diverge",
     "duplicate": "they are identical to other updates. Two trainers have the same data, or one copies the other",
     "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
-    "rule": "the aggregation rule drops updates that differ from the majority",
+    "rule": "the aggregation rule drops them, as the shipped ones do with updates that differ from the majority",
     "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Fix what keeps the "
     "other updates out, or train with more sites or a lower minimum",
 }
@@ -75,7 +75,8 @@ _SMALL = {
     "clipped": "they are much longer than the others and are shortened. This also happens to an honest site once the "
     "model fits the other sites' data. If it does not yet, check the scale of this site's data",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
-    "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority",
+    "reweighted": "the aggregation rule lowers their weight, as the shipped ones do with updates that differ from "
+    "the majority",
     "equal": "this chain gives all trainers the same weight",
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
     "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",

@@ -24,6 +24,7 @@ from flobc.protocol.encoding import tagged
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import MAX_PLUGIN_SCORE, MAX_TRAINERS, ChainParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
+from flobc.text.warning_once import warn_once
 
 _ROUNDING = 1e-5
 """Weights that were divided by their sum in float32 exceed 1 by less than this."""
@@ -94,11 +95,11 @@ def aggregate_by_plugin(
     size = context.vectors.shape[1]
     result, state = call_rule(name, context, state, max_bytes)
     if not isinstance(result, Mapping):
-        return None if result is None else _read_numbers(name, result, np.float32, size, "like one update"), state
+        return None if result is None else _read_finite(name, result, size, "like one update"), state
     if not result.keys() <= set(trainers):
         raise build_rule_error(name, "returned a dictionary whose keys are not the trainers of its updates")
     listed = [result.get(trainer, 0) for trainer in trainers]
-    weights = _read_numbers(name, listed, np.float32, len(trainers), "with a weight for each trainer").tolist()
+    weights = _read_finite(name, listed, len(trainers), "with a weight for each trainer").tolist()
     total = max(math.fsum(weights), 1)
     if min(weights) < 0 or total > 1 + _ROUNDING:
         raise build_rule_error(name, "returned weights that are negative, or whose sum is above 1")
@@ -116,8 +117,13 @@ def score_by_plugin(given: PluginRound, rows: UpdateRows, **own: Any) -> tuple[i
     trainers = [update.trainer for update in context.updates]
     result, _ = call_rule(name, context, given.read_state(), owner=given.params.aggregation.rule)
     scores = _read_numbers(name, result, np.float64, len(scored), "with a score for each update")
-    if np.abs(scores).max() > MAX_PLUGIN_SCORE // PPM:
-        raise build_rule_error(name, f"returned a score beyond +-{MAX_PLUGIN_SCORE // PPM}")
+    # Any trainer can send an update whose loss is huge or NaN, and that must not end the chain.
+    limit = MAX_PLUGIN_SCORE // PPM
+    if not (np.abs(scores) <= limit).all():
+        warn_once(
+            f"The rule {name.partition('#')[0]} gave a score that is cut off at +-{limit}; NaN counts as -{limit}."
+        )
+        scores = np.clip(np.nan_to_num(scores, nan=-limit), -limit, limit)
     by_trainer = dict(zip(trainers, scores.tolist(), strict=True))
     return tuple(round(by_trainer[given.body.decisions[index].trainer] * PPM) for index in scored)
 
@@ -149,6 +155,11 @@ def _read_numbers(name: str, result: object, dtype: type, size: int, meaning: st
         raise build_rule_error(name, f"returned a {type(result).__name__} that is not an array of numbers") from error
     if numbers.shape != (size,):
         raise build_rule_error(name, f"returned the shape {numbers.shape}, not ({size},) {meaning}")
+    return numbers
+
+
+def _read_finite(name: str, result: object, size: int, meaning: str) -> Any:
+    numbers = _read_numbers(name, result, np.float32, size, meaning)
     if not np.isfinite(numbers).all():
         raise build_rule_error(name, "returned NaN or an infinite number")
     return numbers

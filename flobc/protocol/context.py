@@ -14,7 +14,8 @@ from flobc.protocol.parameter_fields import PPM
 class Update:
     """What the chain knows of one update. ``Context.vectors`` has its numbers.
 
-    The chain keeps scores as whole millionths. The fields that end in ``_ppm`` have them in this form.
+    The chain keeps scores as whole millionths. The fields that end in ``_ppm`` have them in this form. While a
+    round is open, no update is judged, so each counts as accepted and used.
 
     Attributes:
         trainer: The public key of its trainer.

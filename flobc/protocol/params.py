@@ -147,6 +147,11 @@ class ScoringParams:
         return self.mode not in SCORINGS
 
     @property
+    def max_score(self) -> int:
+        """The largest size of a valid score, in 1e-6."""
+        return MAX_PLUGIN_SCORE if self.is_plugin else PPM
+
+    @property
     def has_phase(self) -> bool:
         """Whether validators score in a phase of its own, when a round has all its updates (JOINT-1)."""
         return self.mode == "joint" or self.is_plugin

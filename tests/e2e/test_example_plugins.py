@@ -103,7 +103,7 @@ def test_a_method_fits_on_one_screen(path):
 
 def test_centered_clipping(tmp_path):
     """AGG-54."""
-    chain = Chain(tmp_path, aggregator="centered_clipping.py:aggregate:radius=0.1,iterations=2")
+    chain = Chain(tmp_path, aggregator="centred_clipping.py:aggregate:radius=0.1,iterations=2")
     model = chain.first
     center = 0
     for _ in range(ROUNDS):

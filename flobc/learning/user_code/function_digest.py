@@ -15,6 +15,8 @@ from functools import partial
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
+_DATA = (str, bytes, int, float, list, tuple, dict)
+
 
 def find_function(rule: Callable[..., Any]) -> Any:
     """Return the function or class that defines a rule, which may be a ``functools.partial`` or another object."""
@@ -72,8 +74,15 @@ def _list_parts(value: Any, module: str) -> Iterator[Any]:
         yield from (item for item in members if not item[0].startswith("__") or callable(item[1]))
     elif hasattr(value, "tolist") and not isinstance(value, type | ModuleType):  # arrays and tensors
         yield repr(value.tolist())
-    else:
-        yield getattr(value, "__name__", None)
+    elif hasattr(value, "__name__"):
+        yield value.__name__
+    elif callable(getattr(value, "state_dict", None)):  # a torch module
+        yield value.state_dict()
+    else:  # such as parsed options. What is private to a library, such as a cache, changes by itself.
+        members = getattr(value, "__dict__", {}).items()
+        yield from (
+            item for item in members if not item[0].startswith("_") and isinstance(item[1], (*_DATA, type(value)))
+        )
 
 
 def _list_globals(code: CodeType) -> Iterator[str]:

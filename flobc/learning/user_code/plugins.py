@@ -14,12 +14,13 @@ from __future__ import annotations
 import inspect
 import math
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flobc.errors import UsageError
+from flobc.errors import UsageError, VerificationError
 from flobc.learning.user_code.importing import Code, find_code, import_current, import_object
 from flobc.protocol.context import Context
 from flobc.protocol.params import ChainParams, list_plugin_rules
@@ -39,6 +40,8 @@ ATTACK_GROUP = "flobc.attacks"
 RULE_GROUP = "flobc.rules"
 ALLOW_VARIABLE = "FLOBC_ALLOW_RULES"
 _TYPES: dict[str, type] = {"int": int, "float": float, "bool": bool, "str": str}
+_given: dict[str, Callable[..., Any]] = {}
+"""The rules that this program gave as functions, by their pinned names."""
 
 
 def list_installed(group: str) -> dict[str, str]:
@@ -171,7 +174,23 @@ def pin_function(function: Callable[..., Any]) -> str:
     plugin = _bind(function, name, "")
     pinned = str(PinnedRule(f"{PROGRAM}:{name}", "", function_digest.compute_function_digest(function).hex()))
     set_function(pinned, plugin)
+    _given[pinned] = function
     return pinned
+
+
+@contextmanager
+def explaining_changed_functions(params: ChainParams) -> Iterator[None]:
+    """Context manager: do not call a chain invalid if a function has changed since the chain got its digest."""
+    try:
+        yield
+    except VerificationError as error:
+        for rule in list_plugin_rules(params):
+            if str(rule) in _given and pin_function(_given[str(rule)]) != str(rule):
+                raise UsageError(
+                    f"The chain cannot be verified, because variables that its rule {rule.source} reads have changed; "
+                    "set them back, and keep arguments in a functools.partial and memory in context.state."
+                ) from error
+        raise
 
 
 def allow_rules(names: Iterable[str]) -> None:

@@ -358,8 +358,10 @@ def _close(
     next_core = _open_next_round(state, replace(core, trust=credit_round(state, body, evidence)), body)
     if core.initial_loss is None:
         next_core = replace(next_core, initial_loss=loss)
+    judged = Lazy(lambda: tuple(describe_judged(state.params, body).values()))
     if state.params.sync.scheme not in SCHEMES or core.scheme_state:
-        _, kept = ask_scheme(state.params.sync, build_round_view(state, body.headers))
+        view = build_round_view(state, body.headers)
+        _, kept = ask_scheme(state.params.sync, replace(view, known={**view.known, "updates": judged}))
         next_core = replace(next_core, scheme_state=kept)
     scheduled = core.scheduled if closing is Closing.RECONFIGURATION or is_due(state) else None
     if scheduled is not None:
@@ -372,7 +374,7 @@ def _close(
         in_force.params.sync.selection,
         core.selection_state,
         round=next_core.height + 1,
-        updates=Lazy(lambda: tuple(describe_judged(state.params, body).values())),
+        updates=judged,
         trainers=Lazy(describe_trainers, next_core.trust, next_core.trainers),
     )
     samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed, selection)

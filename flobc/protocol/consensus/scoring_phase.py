@@ -20,7 +20,6 @@ from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_st
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest, replace_fields
-from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     MAX_EVIDENCE,
     MAX_PASSES,
@@ -36,7 +35,6 @@ from flobc.protocol.joint_scoring import (
 )
 from flobc.protocol.messages import Assessment, Fault, Timeout
 from flobc.protocol.parameter_fields import compute_lower_median
-from flobc.protocol.params import MAX_PLUGIN_SCORE
 from flobc.protocol.trust_policies import is_distrusted
 
 GRACE_DIVISOR = 10
@@ -94,7 +92,7 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
     counts = (len(measured.scores), len(measured.novelties))
     if counts != (count, count):
         raise RemoteProtocolError("JOINT-4", f"{count} scores and as many novelties", str(counts))
-    limit = MAX_PLUGIN_SCORE if state.params.scoring.is_plugin else SCORE_ONE
+    limit = state.params.scoring.max_score
     if max(map(abs, measured.scores + measured.novelties), default=0) > limit:
         raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{limit}", "a larger one")
     if not all(map(is_finite, (measured.parent, measured.model, measured.constant))):

@@ -103,8 +103,17 @@ def draw_next_sample(
     if not params.sync.draws_samples:
         return {}
     oldest = get_oldest_base(params.sync, base)
-    kept = {height: sample for height, sample in samples.items() if height >= oldest}
+    kept = {
+        height: sample
+        for height, sample in samples.items()
+        if height >= oldest and _is_needed(sample, height, trainers)
+    }
     return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed, selection)}
+
+
+def _is_needed(sample: tuple[bytes, ...], base: int, trainers: Mapping[bytes, TrainerEntry]) -> bool:
+    """Return whether an update from this base can still come. Without a limit on staleness, nothing else ends that."""
+    return any(key in trainers and trainers[key].last_used_base < base for key in sample)
 
 
 def is_in_sample(samples: Samples, trainer: bytes, base: int) -> bool:

@@ -24,6 +24,7 @@ from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.adaptive import Adaptive
+from flobc.research.attacks.omniscient import disguise
 from flobc.research.attacks.poisoning import (
     Attack,
     AttackContext,
@@ -32,6 +33,7 @@ from flobc.research.attacks.poisoning import (
     OmniscientAttack,
     with_claim,
 )
+from flobc.research.attacks.registry import ATTACKS
 
 Know = Callable[[Train], dict[str, Any] | None]
 """Returns the context's values for an omniscient attacker, or None if no round can use its update any more."""
@@ -86,13 +88,14 @@ class _AttackingMaker(UpdateMaker):
         known = self.know(duty) if self.know is not None and isinstance(self.attack, OmniscientAttack) else {}
         if known is None:
             return delta
+        rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
         own = {
             "round": duty.base_height + 1,
             "model": view_read_only(base),
             "examples": training.shard,
             "train": build_train(self.learning.engine.task, training.shard, training.settings, training.seed),
             "delta": delta,
-            "rng": np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack"))),
+            "rng": rng,
             "index": self.index,
             "settings": training.settings,
         }
@@ -100,8 +103,11 @@ class _AttackingMaker(UpdateMaker):
             changed = self.attack.poison_update(AttackContext(**own | known))
             if np.shape(changed) != delta.shape:
                 raise ValueError(f"its update has the shape {np.shape(changed)}, not {delta.shape}")
-            with np.errstate(over="ignore"):
-                return np.ascontiguousarray(changed, np.float32)
+        with np.errstate(over="ignore", invalid="ignore"):
+            changed = np.ascontiguousarray(changed, np.float32)
+            # Accomplices often send the same vector. Shipped attacks take care of that, and so does encryption.
+            is_exposed = self.learning.engine.coding.is_open and type(self.attack) not in ATTACKS.values()
+            return disguise(changed, rng) if is_exposed and changed is not delta else changed
 
     def count_examples(self, examples: int) -> int:
         with _naming(self.attack):

@@ -21,7 +21,6 @@ from flobc.preparation.genesis_builder import PreparedChain
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.ballots import pack_votes, unpack_votes
 from flobc.protocol.consensus.state import ChainState, ClosedRound
-from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.identity import Identity
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import (
@@ -46,7 +45,7 @@ from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
 
 @dataclass(frozen=True)
-class AttackerContext:
+class DishonestValidator:
     """Knowledge of an attacking validator: its number and key, the run's seed, and the other attackers.
 
     ``trainers`` and ``validators`` are the attackers' public keys. ``get_state`` returns the state at the end of the
@@ -61,6 +60,11 @@ class AttackerContext:
     validators: frozenset[bytes]
     clock: Scheduler
     get_state: Callable[[], ChainState]
+
+    @property
+    def max_score(self) -> int:
+        """The highest score that the chain accepts, in 1e-6. The lowest is its negative."""
+        return self.get_state().params.scoring.max_score
 
 
 @dataclass
@@ -100,11 +104,11 @@ class ValidatorAttack:
     search_space: ClassVar[SearchSpace] = {}
     """The values that ``search_attacks`` tries, by option, as for an ``Attack``."""
 
-    def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
+    def wrap_scorer(self, scorer: Scorer, who: DishonestValidator) -> Scorer:
         """Return the scorer that replaces the honest one."""
         return scorer
 
-    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
         """Return a wrapper around ``log``. The validator writes its records to this wrapper."""
         return log
 
@@ -113,7 +117,7 @@ class ValidatorAttack:
 class Silent(ValidatorAttack):
     """Publishes no records."""
 
-    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
         """Return a log that drops every record."""
         return _NoLog()
 
@@ -125,7 +129,7 @@ class Equivocating(ValidatorAttack):
     After each ready or seal, it publishes a ready or seal for another block.
     """
 
-    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
         """Return a log that appends a contradicting record after each record."""
         return _DoubleLog(log, who)
 
@@ -141,11 +145,11 @@ class LazyCopy(ValidatorAttack):
 
     wait_ms: float = 500.0
 
-    def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
+    def wrap_scorer(self, scorer: Scorer, who: DishonestValidator) -> Scorer:
         """Return a scorer that votes 0 without looking at the updates."""
         return _NoScorer(scorer)
 
-    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
         """Return a log that delays this validator's votes, and replaces them by copies of other validators' votes."""
         return _CopyLog(log, who, round(self.wait_ms))
 
@@ -161,7 +165,7 @@ class _NoLog:
 @dataclass(frozen=True)
 class _DoubleLog:
     log: Appender
-    who: AttackerContext
+    who: DishonestValidator
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
         answer = self.log.append(key, value)
@@ -197,7 +201,7 @@ class _NoScorer(DelegatingScorer):
 @dataclass(frozen=True)
 class _CopyLog:
     log: Appender
-    who: AttackerContext
+    who: DishonestValidator
     wait_ms: int
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
@@ -244,11 +248,11 @@ class _CopyLog:
 class FalseVotes(ValidatorAttack):
     """Base class of attacks that score honestly and then falsify the votes."""
 
-    def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
+    def wrap_scorer(self, scorer: Scorer, who: DishonestValidator) -> Scorer:
         """Return a scorer that falsifies the honest votes."""
         return _FalseScorer(scorer, self, who)
 
-    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
         """Return the false score of an update in 1e-6 units, or None to keep the true one."""
         raise NotImplementedError
 
@@ -260,9 +264,9 @@ class FalseVotes(ValidatorAttack):
 class RandomScores(FalseVotes):
     """Votes with random scores and reports no faults."""
 
-    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
         """Return a random score."""
-        steps = SCORE_ONE // who.score_step
+        steps = who.max_score // who.score_step
         bits = derive_bits(who.seed, "random score", who.index, header.update_id.hex())
         return (bits % (2 * steps + 1) - steps) * who.score_step
 
@@ -274,14 +278,14 @@ class _PartialVotes(FalseVotes):
     search_space: ClassVar[SearchSpace] = {"size": SearchRange(0.001, 1.0, log=True)}
     size: float = 1.0
 
-    def _find_highest(self, who: AttackerContext) -> int:
-        return round(min(self.size, 1.0) * SCORE_ONE) // who.score_step * who.score_step
+    def _find_highest(self, who: DishonestValidator) -> int:
+        return round(min(self.size, 1.0) * who.max_score) // who.score_step * who.score_step
 
 
 class Inflation(_PartialVotes):
     """Gives attacking trainers the highest score for any update."""
 
-    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
         """Return the highest score if the trainer is an attacker."""
         return self._find_highest(who) if header.trainer in who.trainers else None
 
@@ -289,7 +293,7 @@ class Inflation(_PartialVotes):
 class Deflation(_PartialVotes):
     """Gives honest trainers the lowest score."""
 
-    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
         """Return the lowest score if the trainer is honest."""
         return None if header.trainer in who.trainers else -self._find_highest(who)
 
@@ -297,7 +301,7 @@ class Deflation(_PartialVotes):
 class Collusion(_PartialVotes):
     """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
 
-    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
         """Return the highest score for an attacker, and otherwise the lowest."""
         return self._find_highest(who) if header.trainer in who.trainers else -self._find_highest(who)
 
@@ -309,7 +313,7 @@ class Collusion(_PartialVotes):
 @dataclass
 class _FalseScorer(DelegatingScorer):
     attack: FalseVotes
-    who: AttackerContext
+    who: DishonestValidator
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         votes = super().score(duties, elapsed_ms)
@@ -348,7 +352,7 @@ def choose_accomplices(
     trainers: Collection[int],
     clock: Scheduler,
     get_state: Callable[[], ChainState],
-) -> dict[int, tuple[ValidatorAttack, AttackerContext]]:
+) -> dict[int, tuple[ValidatorAttack, DishonestValidator]]:
     """Return the attack and the knowledge of each dishonest validator, by the validator's number.
 
     ``trainers`` are the numbers of the attacking trainers.
@@ -359,7 +363,9 @@ def choose_accomplices(
     return {
         index: (
             attack,
-            AttackerContext(index, prepared.validators[index], settings.seed, step, friends, fellows, clock, get_state),
+            DishonestValidator(
+                index, prepared.validators[index], settings.seed, step, friends, fellows, clock, get_state
+            ),
         )
         for index, attack in sorted(chosen.items())
     }

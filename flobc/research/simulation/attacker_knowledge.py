@@ -3,7 +3,7 @@
 **Theory of operation.** An attacker trains like any trainer, and then waits. The adversary watches the updates that
 reach the validators. As soon as the round would close with these and the waiting attackers, or its deadline is near,
 the attackers forge their updates from the honest ones. Their upload counts from the end of their training. So waiting
-costs them no place in a round, and does not make the round longer.
+costs them no place in a round, and makes rounds longer only under a scheme that reads arrival times.
 
 **Source**: the omniscient adversary of Blanchard and others, NeurIPS 2017 (arXiv 1703.02757), section 2.
 """

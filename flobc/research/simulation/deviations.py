@@ -9,8 +9,12 @@ from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import ParameterError
 from flobc.node.round_results import build_rule_spec
 from flobc.numerics.shares import CLIPPED_MEAN, get_traits, minimum_updates
+from flobc.protocol.blocks import Reason
 from flobc.protocol.consensus.trainer_sampling import count_sample
 from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.trust import POLICIES
+from flobc.research.attacks.byzantine_validators import FalseVotes
+from flobc.research.attacks.registry import parse_validator_attack
 from flobc.research.simulation.attacker_knowledge import Seen
 from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.scenario import Scenario
@@ -37,7 +41,9 @@ def list_deviations(result: RunResult, scenario: Scenario, seen: Seen) -> list[s
     return [
         *_describe_shares(result.prepared.settings, scenario),
         *_describe_rule(result),
+        *_describe_trust(result),
         *_describe_late(result),
+        *_describe_attacks(result, scenario),
         *_describe_knowledge(result, seen),
     ]
 
@@ -71,6 +77,27 @@ def _describe_rule(result: RunResult) -> Iterator[str]:
         )
 
 
+def _describe_trust(result: RunResult) -> Iterator[str]:
+    params = result.state.params.trust
+    limited = sum(entry.trust in (params.floor, params.cap) for entry in result.state.core.trust.entries.values())
+    if limited and params.policy not in POLICIES:
+        yield (
+            f"The trust of {show_count(limited, 'trainer')} ended at {params.floor / PPM:g} or {params.cap / PPM:g}, "
+            "beyond which no policy can move it; trust_floor and trust_cap set these limits."
+        )
+
+
+def _describe_attacks(result: RunResult, scenario: Scenario) -> Iterator[str]:
+    attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
+    decisions = (item for block in result.blocks for item in block.body.decisions if item.trainer in attackers)
+    if copies := sum(item.reason is Reason.DUPLICATE for item in decisions):
+        yield f"The rules did not get {show_count(copies, 'update')} of attackers with the same bytes as another one."
+    if result.state.params.scoring.mode == "none":
+        for text in scenario.attacks.validators:
+            if isinstance(parse_validator_attack(text).attack, FalseVotes):
+                yield f"The false scores of {text} had no effect, because this chain has no scoring."
+
+
 def _describe_late(result: RunResult) -> Iterator[str]:
     late = [update.trainer for update in result.undecided_updates if update.is_late]
     if late:
@@ -93,6 +120,8 @@ def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:
         honest = {item.update for item in newest if item.trainer not in attackers}
         pairs += [(seen[key], honest) for item in newest if (key := (item.trainer, item.base_height, item.k)) in seen]
     forged = show_count(len(pairs), "forged update")
+    if pairs and result.state.params.sync.scheme == "adaptive":
+        yield "Attackers waited for the honest updates, so the scheme adaptive took them for slow and waited longer."
     if blind := sum(not known for known, _ in pairs):
         yield f"For {blind} of {forged}, no honest update had come, so the attackers saw only their own true updates."
     if inexact := sum(bool(known) and known != honest for known, honest in pairs):

@@ -41,6 +41,7 @@ from flobc.learning.task_api.split_overlap import describe_overlap
 from flobc.learning.task_api.task import Examples, Splits, Vector
 from flobc.learning.task_api.trigger_results import TriggerResult, describe_backdoors
 from flobc.learning.task_api.triggers import Probe, measure_triggers
+from flobc.learning.user_code.plugins import explaining_changed_functions
 from flobc.learning.user_code.rule_state import decode_state
 from flobc.model_export.export import read_model
 from flobc.node.plugin_calls import join_pages
@@ -462,7 +463,8 @@ class RunResult:
 
         **Raises** VerificationError if the chain is invalid.
         """
-        return verify_chain(self.open_chain(), full=full)
+        with explaining_changed_functions(self.state.params):
+            return verify_chain(self.open_chain(), full=full)
 
     def open_chain(self) -> ChainReader:
         """Return the stored chain, for the functions of ``flobc.chain``."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import statistics
+import sys
 from collections import Counter
 from dataclasses import replace
 from functools import partial
@@ -92,11 +94,10 @@ def test_a_refused_step_leaves_no_trace_in_the_state():
 
 def test_verify_recomputes_the_state():
     """AGG-54: the models are right, but the state is another one."""
-    calls = []
+    calls = itertools.count()
 
     def rule(context):
-        calls.append(None)
-        context.state["calls"] = len(calls)
+        context.state["calls"] = next(calls)
         return context.vectors[0]
 
     with pytest.raises(VerificationError, match="another state"):
@@ -152,7 +153,6 @@ def test_a_negative_score_costs_trust_under_the_default_policy():
     ("name", "rule", "sentence"),
     [
         ("scoring", lambda _: [1], r"not \(4,\) with a score for each update"),
-        ("scoring", lambda _: [2001] * 4, "beyond"),
         ("scoring", lambda context: [context.state.setdefault("own", 1)] * 4, "a score can only read"),
         ("aggregator", lambda context: context.updates[0].score, "no score when this rule runs"),
         ("aggregator", lambda context: context.model.fill(0), "read-only"),
@@ -203,3 +203,66 @@ def test_a_policy_gets_no_update_that_nobody_scored():
     assert len(result.state.head.body.decisions) > 4
     assert result.rule_states["trust"] == {"scores": [7] * 4}
     assert result.rule_states["sync"] == {"rounds": [1, 2, 3]}
+
+
+def test_no_score_ends_a_chain(caplog):
+    """JOINT-11: a trainer can choose the loss that validators measure."""
+    result = run(scoring=lambda _: [np.nan, -np.inf, 1e30, 5], rounds=1)
+    assert sorted(row["score"] for row in result.updates) == [-2000, -2000, 5, 2000]
+    assert "is cut off" in caplog.text
+
+
+def test_a_changed_variable_does_not_make_a_chain_a_forgery():
+    options = SimpleNamespace(rate=1)
+    result = run(aggregator=lambda context: options.rate * context.vectors[0], preset="fedavg", rounds=1)
+    options.rate = 2
+    with pytest.raises(UsageError, match="reads have changed"):
+        result.verify()
+    options.rate = 1
+    assert result.verify().complete
+
+
+def test_accomplices_from_a_notebook_see_the_senders_and_all_count(monkeypatch):
+    """ROUND-11 would count their equal updates once."""
+    senders = []
+
+    class Reverse(flobc.OmniscientAttack):
+        def poison_update(self, context):
+            senders.append([update.trainer for update in context.updates])
+            return -context.vectors.mean(axis=0)
+
+    monkeypatch.setattr(sys.modules["__main__"], "Reverse", Reverse, raising=False)
+    result = run(attack="__main__:Reverse@0.5", preset="fedavg", encryption=False, rounds=1)
+    assert senders == [result.trainer_keys[:2]] * 2
+    assert [row["outcome"] for row in result.updates] == ["accepted"] * 4
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ({"trust": lambda context: dict.fromkeys(context.trainers, 50)}, "4 trainers ended at 0.1 or 2"),
+        ({"attack": "zero@0.5", "encryption": False}, "did not get 1 update of attackers"),
+        ({"attack": "ipm@0.25", "sync": "adaptive"}, "took them for slow"),
+        ({"scenario": {"attacks": {"validators": ["collusion@0.25"]}}}, "had no effect"),
+    ],
+)
+def test_a_run_says_what_it_did_otherwise(options, sentence):
+    assert sentence in " ".join(run(preset="fedavg", rounds=1, **options).deviations)
+
+
+def test_a_liar_gives_the_highest_score_that_a_plugin_can():
+    attacks = {"trainers": ["sign_flip@0.25"], "validators": ["inflation"]}
+    result = run(scenario={"run": {"scoring": lambda _: [50] * 4}, "attacks": attacks}, validators=1, rounds=1)
+    assert sorted(row["score"] for row in result.updates) == [50, 50, 50, 2000]
+
+
+def test_a_scheme_learns_of_faults_and_used_samples_are_dropped():
+    """SYNC-17, SYNC-20."""
+
+    def wait(context):
+        context.state["faults"] = sum(update.fault for update in context.updates)
+        return len(context.active)
+
+    options = {"sync": wait, "preset": "fedavg", "max_updates_per_round": 1, "max_staleness": "unbounded"}
+    assert run(attack="nan@0.25", rounds=1, **options).rule_states["sync"] == {"faults": 1}
+    assert list(run(participation=0.5, **options).state.core.samples) == [3]

@@ -29,8 +29,8 @@ from flobc.protocol.messages import (
 )
 from flobc.research.attacks.byzantine_validators import (
     VALIDATOR_ATTACKS,
-    AttackerContext,
     Deflation,
+    DishonestValidator,
     Equivocating,
     Inflation,
     LazyCopy,
@@ -51,7 +51,7 @@ def build_accomplice(clock=None, votes=None):
     """Build an attacker with one friend; others cast ``votes`` on one update."""
     pending = {UPDATE: PendingUpdate(build_header(FRIEND), 0, 0, votes or {})}
     state = SimpleNamespace(core=SimpleNamespace(pending=pending))
-    return AttackerContext(
+    return DishonestValidator(
         2, IDENTITY, 5, 1_000, frozenset([FRIEND]), frozenset([ME]), clock or HandScheduler(), lambda: state
     )
 

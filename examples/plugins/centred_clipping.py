@@ -1,6 +1,6 @@
 """Centred clipping: Karimireddy, He and Jaggi, ICML 2021 (arXiv 2012.10333), algorithm 1.
 
-flobc run digits:mlp --preset fedavg --aggregator centered_clipping.py:aggregate:radius=0.5
+flobc run digits:mlp --preset fedavg --aggregator centred_clipping.py:aggregate:radius=0.5
 """
 
 import numpy as np
