@@ -132,7 +132,7 @@ def is_vote_well_formed(state: ChainState, vote: Verdict) -> bool:
     """Return whether a vote is a rounded score within the range, or a fault with the lowest score (ROUND-6)."""
     if vote.fault is not Fault.NONE:
         return vote.score == -SCORE_ONE
-    return abs(vote.score) <= SCORE_ONE and vote.score % state.params.scoring.score_step == 0
+    return abs(vote.score) <= state.params.scoring.max_score and vote.score % state.params.scoring.score_step == 0
 
 
 def _read_votes(state: ChainState, batch: VoteBatch) -> dict[bytes, CountedVote]:
