@@ -14,12 +14,12 @@ from flobc.protocol.parameter_fields import PPM
 class Update:
     """What the chain knows of one update. ``Context.vectors`` has its numbers.
 
-    The chain keeps scores as whole millionths. The fields that end in ``_ppm`` have them in this form. While a
-    round is open, no update is judged, so each counts as accepted and used.
+    While a round is open, no update is judged, so each counts as accepted and used.
 
     Attributes:
         trainer: The public key of its trainer.
         base_height: The height of the model from which it was trained.
+        score_ppm: Its ``score`` in whole millionths, as the chain keeps it.
         discount: The factor by which the chain scales it down for being late, in 2^-16.
         fault: Whether validators found a fault in it, or its trainer signed two updates in place of one.
         accepted: Whether it was not rejected.
@@ -27,6 +27,8 @@ class Update:
         evidence_ppm: For a trust policy, how far it speaks for its trainer. A usual update has 1,000,000 (JOINT-7).
         staleness: By how many blocks it is late.
         examples: The number of examples that its trainer states.
+        scores_ppm: Its ``scores`` in whole millionths, or None if there are none.
+        stated_loss: Its ``loss``, or None if the chain publishes none.
     """
 
     trainer: bytes

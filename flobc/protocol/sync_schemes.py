@@ -60,7 +60,7 @@ class SyncParams:
         PPM, "share of the trainers that is drawn for each round; the others rest", minimum=1, maximum=PPM
     )
     selection: str = declare(
-        "uniform", "rule that draws the trainers of a round", choices=SELECTIONS, takes_plugin=True
+        "uniform", "rule that draws the trainers of a round", choices=SELECTIONS, takes_plugin=True, is_rare=True
     )
     max_staleness: int = declare(
         4,

@@ -140,14 +140,14 @@ def split_frames(data, extra=0):
         yield take(stream, extra + int.from_bytes(take(stream, 4)))
 
 
-def check_body(header, body):
+def check_body(wire, header, body):
     for name, kind in (("decisions", "Decision"), ("evidence", "Evidence"), ("passes", "ScoringPass")):
-        require(header[f"{name}_root"] == compute_root([CHAINS.encode(item, kind) for item in body[name]]), "CHAIN-7")
-    require(header["unmasking"] == (body["unmasking"] and CHAINS.digest(body["unmasking"], "Unmasking")), "CHAIN-7")
+        require(header[f"{name}_root"] == compute_root([wire.encode(item, kind) for item in body[name]]), "CHAIN-7")
+    require(header["unmasking"] == (body["unmasking"] and wire.digest(body["unmasking"], "Unmasking")), "CHAIN-7")
     for decision, update, votes in zip(body["decisions"], body["headers"], body["votes"], strict=True):
-        require_signature(update["trainer"], update["signature"], CHAINS.cover(update, "UpdateHeader"))
-        require(decision["update"] == CHAINS.digest(update | {"signature": "00" * 64}, "UpdateHeader"), "ROUND-2")
-        require(decision["votes"] == CHAINS.digest(votes, "CountedVotes"), "CHAIN-7")
+        require_signature(update["trainer"], update["signature"], wire.cover(update, "UpdateHeader"))
+        require(decision["update"] == wire.digest(update | {"signature": "00" * 64}, "UpdateHeader"), "ROUND-2")
+        require(decision["votes"] == wire.digest(votes, "CountedVotes"), "CHAIN-7")
 
 
 def check_blocks(genesis, encoded, chain):
@@ -167,7 +167,7 @@ def check_blocks(genesis, encoded, chain):
         for seal in block["certificate"]:
             require((seal["chain"], seal["height"], seal["header"]) == (chain, height, digest), "CHAIN-6")
             require_signature(seal["validator"], seal["signature"], wire.cover(seal, "Seal"))
-        check_body(header, block["body"])
+        check_body(wire, header, block["body"])
         validators = (header["next_configuration"] or header)["validators"]
     return blocks
 

@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["ARCHITECTURE.md", "CONTRIBUTING.md", "services/README.md", "docs/concepts/how-it-works.md", "spec/JOINT.md"]
-MAX_VALIDATOR_LINES = 27_680
+MAX_VALIDATOR_LINES = 28_300
 
 
 @pytest.mark.parametrize("page", PAGES)

@@ -51,7 +51,10 @@ def test_every_argument_is_described(name: str) -> None:
     public = getattr(flobc, name)
     section = re.search(r"(?ms)^(?:Args|Attributes):\n(.*?)(?:^$|\Z)", inspect.getdoc(public) or "")
     assert section is not None
-    assert re.findall(r"(?m)^    \**(\w+): ", section[1]) == list(inspect.signature(public).parameters)
+    expected = list(inspect.signature(public).parameters)
+    if inspect.isclass(public) and issubclass(public, flobc.Context):  # its keywords are its attributes
+        expected = [each for each in public.__annotations__ if each not in inspect.get_annotations(public.__base__)]
+    assert re.findall(r"(?m)^    \**(\w+): ", section[1]) == expected
 
 
 def test_the_reference_has_every_name() -> None:

@@ -229,8 +229,8 @@ def build_invalid() -> list[dict[str, str]]:
     batch = encode_record(values["vote batch with a fault"])
     no_report = batch.index(b"\x00", 65)
     trust = encode(TrustState(dict(sorted(core.trust.entries.items())[:2])))
-    pairs = (len(trust) - 8) // 2
-    first, second, end = trust[4 : 4 + pairs], trust[4 + pairs : -4], trust[-4:]
+    pairs = (len(trust) - 12) // 2
+    first, second, end = trust[4 : 4 + pairs], trust[4 + pairs : -8], trust[-8:]
     decision = encode(values["decision"])
     reason = 32 + 32 + 8 + 2
     genesis = encode(values["genesis"])

@@ -24,6 +24,8 @@ from tools.dashboards.layout import (
 
 _RATIO = chain_config("ratio")
 _POLICIES = chain_config("sync", "trust", "rule")
+_LATE_AT_TRAINERS = rate("flobc_updates_late_total", 'reason!="lacked_votes"')
+_LATE_IN_LOG = rate("flobc_updates_late_total", 'reason="lacked_votes"')
 _DECIDED = chain_max(rate("flobc_updates_decided_total"), "reason")
 _OUTCOMES = chain_max(increase("flobc_trainer_updates_total", 'outcome="{}"'), "trainer")
 _SAME_VALIDATORS = "min by (namespace, release, configured_at)"
@@ -114,9 +116,12 @@ LEARNING = Row(
 CONTRIBUTION = Row(
     "Contributions",
     Panel(
-        "Decided updates by outcome",
-        "Normally mostly accepted. Superseded: valid, but the trainer had a newer update in the round.",
+        "Updates by outcome",
+        "Normally mostly accepted. Superseded: valid, but the trainer had a newer update in the round. Late: no "
+        "block decided it.",
         Query(_DECIDED, "{{reason}}"),
+        Query(f"sum by (namespace, release, reason) ({_LATE_AT_TRAINERS})", "late: {{reason}}"),
+        Query(chain_max(_LATE_IN_LOG, "reason"), "late: {{reason}}"),
         unit=PER_SECOND,
         kind="stack",
     ),

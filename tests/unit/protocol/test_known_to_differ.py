@@ -61,10 +61,16 @@ def test_a_fault_costs_trust_and_lost_trust_returns():
     decision = play(chain)[KEYS[0]]
     fault = next(each for each in Fault if each not in (Fault.NONE, Fault.NORM_BOUND))
     state = chain.state
-    trust = credit_round(state, [replace(decision, reason=Reason.FAULT, fault=fault, weight=0)], {})
+    body = state.head.body
+    faulty = replace(decision, reason=Reason.FAULT, fault=fault, weight=0)
+    trust = credit_round(state, replace(body, decisions=(faulty,), headers=body.headers[:1]), {})
     assert trust.entries[KEYS[0]].trust == state.params.trust.floor
     for _ in range(10):
-        trust = credit_round(replace(state, core=replace(state.core, trust=trust)), [decision], {0: -3_000_000})
+        trust = credit_round(
+            replace(state, core=replace(state.core, trust=trust)),
+            replace(body, decisions=(decision,), headers=body.headers[:1]),
+            {0: -3_000_000},
+        )
     assert trust.entries[KEYS[0]].trust >= INITIAL_TRUST
 
 

@@ -27,6 +27,7 @@ from flobc.protocol.messages import (
     sign,
     verify_message,
 )
+from flobc.protocol.params import ChainParams
 from flobc.research.attacks.byzantine_validators import (
     VALIDATOR_ATTACKS,
     Deflation,
@@ -50,7 +51,7 @@ ME = IDENTITY.public_key
 def build_accomplice(clock=None, votes=None):
     """Build an attacker with one friend; others cast ``votes`` on one update."""
     pending = {UPDATE: PendingUpdate(build_header(FRIEND), 0, 0, votes or {})}
-    state = SimpleNamespace(core=SimpleNamespace(pending=pending))
+    state = SimpleNamespace(core=SimpleNamespace(pending=pending), params=ChainParams())
     return DishonestValidator(
         2, IDENTITY, 5, 1_000, frozenset([FRIEND]), frozenset([ME]), clock or HandScheduler(), lambda: state
     )

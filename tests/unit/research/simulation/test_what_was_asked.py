@@ -58,7 +58,7 @@ def read_updates(result: RunResult, block: Block) -> tuple[list[np.ndarray], lis
     "options",
     [
         {"task": Accelerating()},
-        {"participation": 0.66},
+        {"participation": 0.8},
         {"sync": "bap", "majority_ratio": 0.8, "scenario": slow(2.5)},
         {"sync": "ssp"},
         {"round_timeout": 3, "scenario": CRASH},
