@@ -21,6 +21,7 @@ _ADVICE = {
     "equal": "Check that equal weights are fair to {}, with far more examples than others.",
     "claim": "Check the size of {} and agree on it, because such a large claim counts only in part.",
     "trust": "Check the data of {}, whose updates get little weight.",
+    "opposed": "Train for more rounds and check {}, whose updates worked against the others.",
     "regression": "Lower the learning rate, because full steps make the model worse and it has learnt little.",
     "high_loss": "Check the learning rate, the data and the trainers, because the model does not learn.",
     "masked_steps": "Check the data and the code at every site, because the chain refuses most sums of masked updates.",

@@ -1,7 +1,7 @@
 """Find what keeps happening in a chain's recent blocks and needs a person's attention, and say it in plain words.
 
 **Theory of operation.** ``read_symptoms`` reduces a block to a few findings. ``find_notices`` looks at the findings of
-the last ``WINDOW`` blocks, and gives a notice for each one that occurs in at least half of them. So a single bad round
+the last ``WINDOW`` blocks, and gives a notice for each one that recurs, usually in half of them. So a single bad round
 causes no notice, and a notice ends by itself. Logs, metrics, commands, the Python result and the explorer all use this
 module, so they say the same. Notices have no effect on the chain. Absent trainers are in no block, so ``absences.py``
 finds their notices in the state. If a chain has sites, the findings of ``site_table.py`` become notices too.
@@ -16,6 +16,7 @@ import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from statistics import median_high, median_low
 from typing import Any, Literal, get_args
 
 from flobc.analysis.overfitting import Losses, read_losses
@@ -37,7 +38,7 @@ from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient, require_certified
 from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 
-Kind = Literal["left_out", "small_share", "large_claim", "backstop", "no_progress", "site_data", "absent"]
+Kind = Literal["left_out", "small_share", "large_claim", "slowed", "backstop", "no_progress", "site_data", "absent"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
 MAX_SHOWN = 5
@@ -50,6 +51,16 @@ _LARGE_CLAIM = 2.5
 
 With 3, a trainer with a third of the usual size could often claim ten times its examples unnoticed.
 """
+_POOR_LOSS = 0.7
+"""Above this part of a constant answer's loss, honest updates rarely have negative scores. Later they often do."""
+_FAIR_LOSS = 0.5
+"""Above this part, honest updates with a negative score are rarely long. Later the others' updates shrink."""
+_FITTED_LOSS = 0.25
+"""Below this part at every validator, updates vanish, and the ratios of their lengths say nothing."""
+_LONG_UPDATE = 1.6
+"""Times the median length: above the honest updates of a fine-tuning, and below the usual bound of 2."""
+_OPPOSED_ROUNDS = 4
+"""In tuning, this named the attackers in 31 of 33 spoiled fine-tunings, and 5 in 27. No honest trainer reached it."""
 
 _CHECK = "Check this site's codes, units and labels."
 _SITE_DATA = {
@@ -109,7 +120,8 @@ class BlockSymptoms:
     block. ``has_backstop``: whether the step was shortened. ``large_claims``: the claimed numbers of examples that are
     far above what counts. ``losses``: those of the parent's model. ``masked_stall``: the cause for which a round with
     secure aggregation left the model as it was. ``has_learnt``: false if most validators measured that the parent's
-    model is not clearly better than a constant answer.
+    model is not clearly better than a constant answer. ``slowing``: the trainers that worked against the others while
+    the model was poor, with the number of rounds as which this one counts.
     """
 
     height: int
@@ -123,6 +135,7 @@ class BlockSymptoms:
     losses: Losses | None = None
     masked_stall: str | None = None
     has_learnt: bool = True
+    slowing: Mapping[bytes, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -186,7 +199,34 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         read_losses(block),
         _explain_masked_stall(block),
         _has_learnt(block),
+        {key: count for key, count in _find_slowing(block).items() if key not in params.scoring.known_to_differ},
     )
+
+
+def _list_relative_losses(block: Block) -> list[tuple[float, float]]:
+    """Return each validator's losses of the parent and of the last pass's model, where a constant answer has 1."""
+    measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
+    return [
+        (1 + (read_loss(own.parent) - constant) / abs(constant), 1 + (read_loss(own.model) - constant) / abs(constant))
+        for own in measured
+        if (constant := read_loss(own.constant))
+    ]
+
+
+def _find_slowing(block: Block) -> dict[bytes, int]:
+    """Return the value of ``BlockSymptoms.slowing``. A long update counts twice, so that a late attack is told too."""
+    losses = _list_relative_losses(block)
+    scored = [(block.body.decisions[index], block.body.headers[index].norm) for index in block.body.scored]
+    if not losses or not scored or median_high(item.score for item, _ in scored) <= 0:
+        return {}
+    loss = median_high(model for _, model in losses)
+    is_slow = loss > _POOR_LOSS and median_low(parent - model for parent, model in losses) < _LEAST_PROGRESS
+    long = _LONG_UPDATE * median_low(norm for _, norm in scored)
+    return {
+        item.trainer: 2 if norm > long else 1
+        for item, norm in scored
+        if item.score < 0 and (is_slow or (norm > long and loss > _FAIR_LOSS))
+    }
 
 
 def _explain_masked_stall(block: Block) -> str | None:
@@ -213,7 +253,7 @@ def _is_clearly_below(loss: float, other: float) -> bool:
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
     """Return the findings as JSON text, for a cache."""
-    mappings = (signs.left_out, signs.small, signs.large_claims)
+    mappings = (signs.left_out, signs.small, signs.large_claims, signs.slowing)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
     flags = [signs.is_scored, signs.has_backstop, signs.masked_stall, signs.has_learnt]
@@ -223,7 +263,9 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
     height, is_scored, has_backstop, masked_stall, has_learnt, values, keys, losses = json.loads(text)
-    left_out, small, large_claims = ({bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values)
+    left_out, small, large_claims, slowing = (
+        {bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values
+    )
     served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
     losses = losses and Losses(*losses)
     return BlockSymptoms(
@@ -238,6 +280,7 @@ def decode_symptoms(text: str) -> BlockSymptoms:
         losses,
         masked_stall,
         has_learnt,
+        slowing,
     )
 
 
@@ -272,14 +315,16 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     shares = sum(item.share for item, _, _ in used)
     weights = sum(item.weight for item, _, _ in used)
     longest = max(1, *(item.clip for item, _, _ in used))
+    is_fitted = max((parent for parent, _ in _list_relative_losses(block)), default=1) < _FITTED_LOSS
     notices = {}
     for item, size, mass in used:
         # What the limit on claims takes away has its own notice.
         expected = size / examples if params.weight_by == "equal" else min(size / examples, mass / masses)
-        if item.share >= SMALL_SHARE * expected * shares:
+        excused = item.clip / longest if is_fitted else 1
+        if item.share >= SMALL_SHARE * expected * excused * shares:
             continue
         factors = {
-            "clipped": item.clip / longest,
+            "clipped": 1 if is_fitted else item.clip / longest,
             "stale": item.discount / FACTOR_ONE,
             "reweighted": item.share * FACTOR_ONE**2 / max(1, item.weight * item.discount * item.clip),
             "equal": mass / masses / expected,
@@ -302,7 +347,7 @@ def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> li
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
     of_chain = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
-    return of_chain + of_sites + others + _find_large_claims(recent)
+    return of_chain + of_sites + _find_slowed(recent, named) + others + _find_large_claims(recent)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -360,6 +405,31 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
         "harm from the scores."
     )
     return [Notice("no_progress", "high_loss", (), sentences)]
+
+
+def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list[Notice]:
+    losses = [signs.losses.median for signs in recent if signs.losses is not None]
+    # A weak predictor stays poor when it has converged. Its honest updates then cancel, and more rounds do not help.
+    if not losses or (recent[-1].has_learnt and not _is_clearly_below(min(losses), max(losses))):
+        return []
+    counts: Counter[bytes] = Counter()
+    for signs in recent:
+        counts.update(signs.slowing)
+    # Attackers can make an honest update overshoot, so only the worst third is named.
+    trainers = {key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served, *signs.opposed)}
+    worst = counts.most_common(len(trainers) // 3)
+    return [
+        Notice(
+            "slowed",
+            "opposed",
+            (key,),
+            f"The updates of {{}} worked against the others in {sum(key in signs.slowing for signs in recent)} of the "
+            f"last {len(recent)} rounds, while the loss was still high. The model may be unfinished, so train for more "
+            "rounds. Check this trainer: the cause can be an attack, a mistake, or unusual data.",
+        )
+        for key, count in sorted(worst)
+        if count >= _OPPOSED_ROUNDS and key not in explained
+    ]
 
 
 def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:

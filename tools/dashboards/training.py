@@ -187,7 +187,8 @@ NOTICES = Row(
         "Trainers that are left out",
         "Normally 0. These trainers get little weight for their size, or their data stands out. Their logs say why.",
         Query(
-            chain_max(pick("flobc_notices", 'kind=~"left_out|small_share|large_claim|site_data"'), "kind"), "{{kind}}"
+            chain_max(pick("flobc_notices", 'kind=~"left_out|small_share|large_claim|slowed|site_data"'), "kind"),
+            "{{kind}}",
         ),
         limit=Limit("TrainerLeftOut", 1),
     ),

@@ -157,8 +157,8 @@ LEARNING = (
     Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
     Metric(
         "flobc_notices",
-        "Notices about the last ten blocks: left_out, small_share, large_claim, backstop, no_progress, site_data or "
-        "absent. A trainer's service counts only those about its own trainers' updates.",
+        "Notices about the last ten blocks: left_out, small_share, large_claim, slowed, backstop, no_progress, "
+        "site_data or absent. A trainer's service counts only those about its own trainers' updates.",
         ("kind",),
     ),
     Metric("flobc_updates_received_total", "Updates whose complete payload a validator has received."),

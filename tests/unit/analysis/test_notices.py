@@ -82,6 +82,20 @@ def change_decision(block: Block, trainer: bytes, **changes: Any) -> Block:
     return dataclasses.replace(block, body=dataclasses.replace(block.body, decisions=tuple(decisions)))
 
 
+def set_losses(block: Block, parent: float, model: float) -> Block:
+    """A constant answer has the loss 1. One validator lies that both models are perfect."""
+    last = block.body.passes[-1]
+    measured = {
+        key: dataclasses.replace(
+            own, parent=encode_loss(place and parent), model=encode_loss(place and model), constant=encode_loss(1)
+        )
+        for place, (key, own) in enumerate(last.measurements.items())
+    }
+    body = dataclasses.replace(block.body, passes=(dataclasses.replace(last, measurements=measured),))
+    header = dataclasses.replace(block.header, loss=round(parent * SCORE_ONE))
+    return dataclasses.replace(block, header=header, body=body)
+
+
 def find(result: RunResult, change: Callable[[Block], Block], blocks: int = ROUNDS) -> list[Notice]:
     """Return the notices after the last ``blocks`` blocks were changed."""
     changed = [change(block) if block.height > ROUNDS - blocks else block for block in result.blocks]
@@ -110,10 +124,66 @@ def test_a_repeated_finding_is_told_with_its_cause(
     honest: RunResult, changes: dict[str, Any], kind: str, cause: str
 ) -> None:
     key = honest.prepared.trainers[2].public_key
-    (notice,) = find(honest, lambda block: change_decision(block, key, **changes), blocks=3)
+    (notice,) = find(honest, lambda block: change_decision(set_losses(block, 0.3, 0.3), key, **changes), blocks=3)
     assert (notice.kind, notice.cause, notice.parties) == (kind, cause, (key,))
     assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer 2 ")
-    assert find(honest, lambda block: change_decision(block, key, **changes), blocks=2) == []
+    assert find(honest, lambda block: change_decision(set_losses(block, 0.3, 0.3), key, **changes), blocks=2) == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "causes"), [({"share": 17_000}, []), ({"share": 3_400, "weight": 34_000}, ["trust"])]
+)
+def test_a_long_update_alone_is_not_told_once_the_model_fits_every_validator(honest, changes, causes) -> None:
+    key = honest.prepared.trainers[2].public_key
+
+    def shorten(block: Block) -> Block:
+        return change_decision(set_losses(block, 0.2, 0.2), key, clip=FACTOR_ONE // 10, **changes)
+
+    assert [notice.cause for notice in find(honest, shorten)] == causes
+
+
+@pytest.mark.parametrize(
+    ("first", "fall", "norm", "rounds", "named"),
+    [
+        pytest.param(1.0, 0.03, 10, {4: 4, 5: 4}, {4, 5}, id="slowed"),
+        pytest.param(1.0, 0.0, 10, {5: 4}, {5}, id="stalled"),
+        pytest.param(1.0, 0.03, 10, {5: 3}, set(), id="too rare"),
+        pytest.param(1.2, 0.06, 10, {5: 6}, set(), id="learning fast"),
+        pytest.param(0.7, 0.02, 10, {5: 6}, set(), id="nearly finished"),
+        pytest.param(0.7, 0.02, 17, {5: 2}, {5}, id="a late attack with long updates"),
+        pytest.param(0.5, 0.02, 17, {5: 6}, set(), id="an unusual site of a good model"),
+        pytest.param(0.85, 0.001, 17, {5: 6}, set(), id="a weak predictor that has converged"),
+        pytest.param(1.0, 0.03, 10, {0: 4, 4: 6, 5: 5}, {4, 5}, id="only the worst third"),
+        pytest.param(1.0, 0.03, 10, dict.fromkeys(range(4), 6), set(), id="harm that most share"),
+    ],
+)
+def test_trainers_that_slow_the_training_are_named(honest, first, fall, norm, rounds, named) -> None:
+    """``rounds`` says in how many of the last rounds a trainer has a negative score. The usual norm is 10."""
+    keys = [trainer.public_key for trainer in honest.prepared.trainers]
+    recent = []
+    for done, true in enumerate(honest.blocks):
+        block = set_losses(true, first - fall * done, first - fall * (done + 1))
+        opposed = {keys[number] for number, count in rounds.items() if done >= ROUNDS - count}
+        for key in keys:
+            block = change_decision(block, key, score=-1 if key in opposed else 1)
+        headers = [dataclasses.replace(own, norm=norm if own.trainer in opposed else 10) for own in block.body.headers]
+        block = dataclasses.replace(block, body=dataclasses.replace(block.body, headers=tuple(headers)))
+        recent.append(decode_symptoms(encode_symptoms(read_symptoms(honest.state.params, block))))
+    told = {keys.index(item.parties[0]): item for item in find_notices(recent, None) if item.kind == "slowed"}
+    assert told.keys() == named
+    for number, notice in told.items():
+        text = notice.describe(Annotations(honest.names))
+        assert f"trainer {number} worked against the others in {rounds[number]} of the last 6 rounds" in text
+
+
+def test_a_slowed_training_is_told_to_the_operator_and_the_trainers(tmp_path) -> None:
+    attack = "adaptive:direction=reverse,harm=2,cover=0@0.34"
+    result = run(directory=tmp_path / "run", rounds=3, learning_rate=0.002, attack=attack, **OPTIONS)
+    keys = [trainer.public_key for trainer in result.prepared.trainers]
+    told = [item for item in ask_ledger(result, result.names)(keys) if item.kind == "slowed"]
+    assert [item.trainer for item in told] == keys[4:]
+    messages = {row["message"] for row in result.notices if row["kind"] == "slowed"}
+    assert len(messages & {item.message for item in check_run(tmp_path / "run")}) == 2
 
 
 def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResult) -> None:
@@ -268,7 +338,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     assert meter.values["flobc_notices", "left_out"] == told
 
 
-@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA, "claim"])
+@pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA, "claim", "opposed"])
 def test_all_notices_of_a_cause_get_one_sentence_of_advice(cause: str) -> None:
     names = {bytes([number]) * 32: name for number, name in enumerate(("east", "north", "west"))}
     (advice,) = list_advice([Notice("left_out", cause, (key,), "{}") for key in names], Annotations(names))

@@ -1,0 +1,98 @@
+"""Measure what searched attacks cost under the default rules, and whether a notice names the attackers.
+
+It needs Fashion-MNIST and the extra ``operator``. Each part takes a few minutes. Seeds below 300 were used for tuning.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import statistics
+import tempfile
+from typing import Any
+
+import flobc
+from flobc.research.attacks.adaptive import Adaptive
+from flobc.research.experiments.attack_search.runs import LAST_ROUNDS, Outcome, Run, Simulator
+
+SEARCH_SEED = 300
+NOTICE_SEEDS = range(401, 421)
+ATTACKS_PER_SEED = 4
+SPOILED_POINTS = 10
+FINE_TUNING: dict[str, Any] = {
+    "run": {
+        "task": "bench.support.small_adapter:task",
+        "trainers": 6,
+        "validators": 4,
+        "rounds": 10,
+        "encryption": False,
+    },
+    "data": {"partition": "dirichlet:0.5"},
+}
+FEW_CLASSES = {
+    "run": {"task": "fashion-mnist:small", "trainers": 10, "validators": 4, "rounds": 20, "encryption": False},
+    "training": {"steps": 8, "batch_size": 32},
+    "data": {"partition": "label:2", "validator_partition": "label:3"},
+}
+SEARCHES = {"fine-tuning": (FINE_TUNING, "34%", "0%"), "liar": (FEW_CLASSES, "30%", "25%")}
+"""Each chain, with its shares of attackers and of lying validators."""
+
+
+def search(part: str, trials: int, seeds: int) -> None:
+    """Print the worst attack that the search finds."""
+    chain, attackers, liars = SEARCHES[part]
+    with tempfile.TemporaryDirectory() as out:
+        found = flobc.search_attacks(
+            chain, out=out, attackers=attackers, lying_validators=liars, trials=trials, seeds=seeds, seed=SEARCH_SEED
+        )
+    worst = max(row["lost"] for row in found.trials)
+    print(f"{found.lost:.1f} points lost with {seeds} other seeds, and {worst:.1f} in the worst trial")
+    print(found.attack, found.validator_attack)
+
+
+def compute_accuracy(outcome: Outcome) -> float:
+    """Return the accuracy by which a search judges a run, in percent."""
+    return 100 * statistics.mean(test["accuracy"] for test in outcome.tests[-LAST_ROUNDS:])
+
+
+def list_named(outcome: Outcome) -> set[int]:
+    """Return the trainers with the notice ``slowed``."""
+    return {number for number in range(6) if f"trainer {number} worked against" in " ".join(outcome.notices)}
+
+
+def count_notices() -> None:
+    """Print how many honest and spoiled fine-tunings get the notice. The search's known attacks take turns."""
+    simulator = Simulator(json.dumps(FINE_TUNING), None)
+    attacks = itertools.cycle(Adaptive.search_starts)
+    honest = 0
+    spoiled = []
+    for seed in NOTICE_SEEDS:
+        plain = flobc.run(**FINE_TUNING["run"], **FINE_TUNING["data"], seed=seed, workers=1)
+        honest += any(row["kind"] == "slowed" for row in plain.notices)
+        baseline = compute_accuracy(simulator.simulate(Run("absent@0.34", "", seed, has_curve=False)))
+        for options in itertools.islice(attacks, ATTACKS_PER_SEED):
+            attack = "adaptive:" + ",".join(f"{name}={value}".lower() for name, value in options.items())
+            outcome = simulator.simulate(Run(f"{attack}@0.34", "", seed, has_curve=False))
+            if (lost := baseline - compute_accuracy(outcome)) >= SPOILED_POINTS:
+                spoiled.append(list_named(outcome))
+                print(f"seed {seed}, {attack}: {lost:.0f} points lost, named {sorted(spoiled[-1])}", flush=True)
+    print(f"The notice names exactly the attackers in {spoiled.count({4, 5})} of {len(spoiled)} spoiled runs.")
+    print(f"It appears in {honest} of {len(NOTICE_SEEDS)} honest runs.")
+
+
+def main() -> None:
+    """Run one part."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("part", choices=("notices", *SEARCHES))
+    parser.add_argument("--trials", type=int, default=100, help="attacks that a search tries")
+    parser.add_argument("--seeds", type=int, default=3, help="other seeds with which it repeats the worst")
+    options = parser.parse_args()
+    if options.part == "notices":
+        count_notices()
+    else:
+        search(options.part, options.trials, options.seeds)
+
+
+if __name__ == "__main__":
+    main()
