@@ -150,8 +150,7 @@ def verify(
             raise UsageError(f"{path} has files of a model or a study; check it with the command: flobc verify")
     pinned = None if head is None else digest().read("head", spell(head))
     expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
-    for rule in [allow_rules] if isinstance(allow_rules, str) or callable(allow_rules) else allow_rules:
-        plugins.allow_rules([plugins.pin_function(rule) if callable(rule) else rule])
+    _allow(allow_rules)
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader), plugins.explaining_changed_functions(reader.genesis.params):
@@ -159,6 +158,11 @@ def verify(
         report = verify_segments(segments, full=full, head=pinned)
     require_complete(report)
     return report
+
+
+def _allow(rules: _Rule | Sequence[_Rule]) -> None:
+    listed = [rules] if isinstance(rules, str) or callable(rules) else rules
+    plugins.allow_rules(plugins.pin_function(rule) if callable(rule) else rule for rule in listed)
 
 
 def _validate_types(settings: object, task: object, scenario: object, callbacks: object, observer: object) -> None:

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
-    from flobc.numerics.flat_vectors import UpdateRows
     from flobc.numerics.numba_support import Float32s
 
 DISCOUNT_ONE = 1 << 16
@@ -36,8 +35,8 @@ class RuleSpec:
     """``krum``, ``multi_krum``, ``excess_filter``: the expected number of malicious updates (f)."""
     selected: int = 0
     """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
-    plugin: Callable[[UpdateRows], Float32s | list[int] | None] | None = None
-    """A rule that is not shipped. It gives the aggregate (D,) or each row's new weight (AGG-36)."""
+    plugin: Callable[..., Float32s | list[int] | None] | None = None
+    """A rule that is not shipped. From ``UpdateRows``, it gives the aggregate (D,) or new weights (AGG-36)."""
     clips_statistics: bool = True
     """Whether running statistics are first clipped to their median (AGG-16)."""
 

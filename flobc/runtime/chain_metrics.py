@@ -347,6 +347,7 @@ class ChainMetrics:
             self._meter.add("flobc_evidence_total", 0, role=role)
         for reason in Reason:
             self._meter.add("flobc_updates_decided_total", 0, reason=reason.name.lower())
+        self._meter.add("flobc_updates_late_total", 0, reason="lacked_votes")
         for level in list(Backstop)[1:]:
             self._meter.add("flobc_backstops_total", 0, level=level.name.lower())
 

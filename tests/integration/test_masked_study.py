@@ -50,12 +50,14 @@ def test_a_study_finishes_without_a_killed_site_and_anyone_recomputes_its_models
         terms = f"--dataset patients --rounds {ROUNDS} --round-timeout 15s --purpose Hide --dir north"
         terms += " --keep-updates --min-validators 4 --min-sites 3"
         digest = sites.ask(f"flobc study propose hidden code/task.py --secure-aggregation {terms}")["digest"]
+        sites.wait_for("west", "hidden")
+        review = " ".join(sites.run("flobc study show hidden --dir west").split())
+        assert "two sums of this study can reveal a site's update, because a sum may lack a site" in review
         for name in SITES:
             sites.wait_for(name, "hidden")
             sites.run(f"flobc study approve hidden --digest {digest} --dir {name}")
         review = " ".join(sites.run("flobc study show hidden --dir west").split())
         assert "masked: only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers " in review
-        assert "two sums of this study can reveal a site's update, because a sum may lack a site" in review
 
         log = tmp_path / "west/studies/hidden/work/trainer.log"
         sites.wait_for("west", "hidden", lambda view: view.progress)

@@ -364,6 +364,8 @@ class TrainerService:
     """Connects one trainer with its stores and the updates topic. The methods run on the loop."""
 
     def __init__(self, host: TrainerHost, keep: TrainerStorage) -> None:
+        for reason in ("abandoned", "too_stale"):  # a rate misses the first event of a counter that is new
+            host.loop.metrics.add("flobc_updates_late_total", 0, reason=reason)
         self._host = host
         self._keep = keep
         self._follower = host.follower
