@@ -248,3 +248,10 @@ def test_the_page_and_the_commands_in_the_examples_run(tmp_path, monkeypatch):
     names = {"selection": "most_trusted", "sync": "all_but", "scoring": "gain", "aggregator": "mean", "trust": "halve"}
     result = flobc.run(task="digits:softmax", participation=0.6, **{kind: page[name] for kind, name in names.items()})
     assert result.test_accuracy > 0.8
+
+
+def test_the_trial_of_subsets_leaves_out_an_attacker_from_the_first_round(tmp_path):
+    rules = {"scoring": "trial_of_subsets.py:score", "aggregator": "trial_of_subsets.py:mean"}
+    result = Chain(tmp_path, attack="sign_flip:factor=5@0.2", **rules).result
+    first = {row["trainer"]: row["weight"] for row in result.updates if row["height"] == 1}
+    assert first == pytest.approx({0: 0.25, 1: 0.25, 2: 0.25, 3: 0.25, 4: 0}, abs=1e-4)
