@@ -38,7 +38,7 @@ SAMPLES = {
     "data_dir": "/data",
     "device": "cuda:1",
     "preset": "paper",
-    "selection": "mine:select",
+    "selection": "mine:select#" + 64 * "0",
     "max_staleness": "9",
     "known_to_differ": "1",
     "dp_delta": "0.000001",
