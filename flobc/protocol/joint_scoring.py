@@ -46,7 +46,7 @@ With 2, the largest of three honest sites lost two fifths of its weight in the e
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over this many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
-"""The passes of a round without trials, and the largest backoff. Its step is a 32nd of the aggregate."""
+"""The passes of a round, and the largest backoff. With it, the shortest step is a 32nd of the aggregate."""
 MOMENTUM_MARGINS = 5
 """A step with momentum may raise the loss by this many times ``max_regression``. Restarts for noise cost accuracy."""
 
@@ -134,7 +134,7 @@ def compute_evidence(
     >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
     0
     """
-    rows = [compute_gains(own, lengths, is_established, active) for own in scores]
+    rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[doubted] for column in ranked]
     evidence = list(gains)
@@ -158,7 +158,7 @@ def compute_evidence(
     return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
 
 
-def compute_gains(
+def _compute_gains(
     scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool], active: int
 ) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 of the usual size (JOINT-6).

@@ -13,7 +13,6 @@ from flobc.protocol.consensus.ballots import pack_votes
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.exclusion_trials import MAX_TRIALS
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import MAX_PASSES, encode_loss
 from flobc.protocol.messages import (
@@ -437,7 +436,7 @@ class AttackedJointChain(AttackedChain):
             assert set(state.core.recent_losses.get(self.chain.validators[validator].public_key, ())) <= {
                 encode_loss(1.0)
             }
-        assert len(state.head.body.passes) <= MAX_PASSES + MAX_TRIALS
+        assert len(state.head.body.passes) <= MAX_PASSES
 
 
 AttackedChain.TestCase.settings = settings(max_examples=settings().max_examples * 2 // 5, stateful_step_count=30)

@@ -26,7 +26,6 @@ from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import Payload
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import find_end
-from flobc.protocol.exclusion_trials import MAX_TRIALS
 from flobc.protocol.joint_scoring import MAX_PASSES
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
@@ -139,8 +138,8 @@ def _require_passes(walk: _Walk, decisions: int) -> None:
         walk.skip(length * 4)
 
     passes = walk.count()
-    if passes > (limit := MAX_PASSES + MAX_TRIALS):
-        raise DataError(f"the block claims {passes} scoring passes, but a round has at most {limit}")
+    if passes > MAX_PASSES:
+        raise DataError(f"the block claims {passes} scoring passes, but a round has at most {MAX_PASSES}")
     for _ in range(passes):
         walk.skip(1)
         skip_list()  # the weights

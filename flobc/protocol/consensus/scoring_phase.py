@@ -4,8 +4,7 @@
 each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
 ``Assessment``. If validators object to the model, the next pass has a shorter step. If they object in the last pass
 too, the block takes no step. ``joint_scoring.py`` turns the passes' scores into evidence for the trust policy, and
-so into the weights of later rounds. If a poor model hardly improves, the passes after the first try it without some
-updates, before any step is shortened (``exclusion_trials.py``).
+so into the weights of later rounds.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
 answered and its timers expire, the missing validators are *absent*. No pass waits for them until they write again.
@@ -14,7 +13,6 @@ answered and its timers expire, the missing validators are *absent*. No pass wai
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import compress
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
@@ -22,14 +20,12 @@ from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_st
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest, replace_fields
-from flobc.protocol.exclusion_trials import Candidate, Group, choose_pass, is_trial_due, nominate
 from flobc.protocol.joint_scoring import (
     MAX_EVIDENCE,
     MAX_PASSES,
     MOMENTUM_MARGINS,
     RecentLosses,
     compute_evidence,
-    compute_gains,
     compute_progress,
     count_doubted,
     extend_losses,
@@ -138,61 +134,10 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
         return state, False
     state = replace(state, core=replace(core, absent=missing))
     if not state.params.scoring.is_plugin:
-        return _continue_round(state, scoring)
+        return _end_pass(state, scoring)
     # JOINT-11. The model follows from the scores, so no validator has measured it, and the block states no pass.
     body = _record_scores(state, replace(scoring.body, passes=(scoring.current,)))
     return replace(state, scoring=replace(scoring, body=replace(body, passes=()))), True
-
-
-def _continue_round(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
-    """Return the state with the next trial, or else the result of ``_end_pass``."""
-    if scoring.number == 0:
-        scoring = replace(scoring, trials=_plan_trials(state, scoring))
-    if scoring.number < len(scoring.trials):
-        return _start_pass(state, scoring, _leave_out(state, scoring.updates, scoring.trials[scoring.number])), False
-    if scoring.trials and scoring.number == len(scoring.trials):
-        scoring = _end_trials(state, scoring)
-    return _end_pass(state, scoring)
-
-
-def _start_pass(state: ChainState, scoring: ScoringRound, updates: Body) -> ChainState:
-    body, following = plan_pass(state, replace(updates, passes=(*scoring.body.passes, scoring.current)))
-    return replace(state, scoring=replace(scoring, body=body, current=following, timeouts=()))
-
-
-def _plan_trials(state: ChainState, scoring: ScoringRound) -> tuple[Group, ...]:
-    """Return the groups that the round tries to do without, after its first pass (JOINT-12, JOINT-13)."""
-    params = state.params.scoring
-    updates = scoring.updates
-    measurements = scoring.current.measurements
-    recent = extend_losses(state.core.recent_losses, measurements)
-    if not (updates.scored and params.max_regression_ppm and is_trial_due(measurements, recent, scoring.height)):
-        return ()
-    lengths, is_established, active = _describe_scored(state, updates)
-    rows = [compute_gains(own.scores, lengths, is_established, active) for own in measurements.values()]
-    candidates = []
-    for index, length, *gains in compress(zip(updates.scored, lengths, *rows, strict=True), is_established):
-        item = updates.decisions[index]
-        candidates.append(Candidate(index, item.weight, length, gains, item.trainer in params.known_to_differ))
-    spare = sum(item.is_aggregated and item.clip > 0 for item in scoring.body.decisions) - state.params.sync.min_updates
-    return nominate(candidates, count_doubted(len(state.validators)), spare)
-
-
-def _leave_out(state: ChainState, updates: Body, group: Group) -> Body:
-    decisions = list(updates.decisions)
-    for index in group.positions:
-        decisions[index] = replace_fields(decisions[index], reason=Reason.LOW_SCORE)
-    return weigh(state, set_decisions(updates, decisions))
-
-
-def _end_trials(state: ChainState, scoring: ScoringRound) -> ScoringRound:
-    """Return the round with the chosen pass as its current one: a block's last pass has its model (JOINT-14)."""
-    passes = [*scoring.body.passes, scoring.current]
-    number = choose_pass([done.measurements for done in passes], scoring.trials, count_doubted(len(state.validators)))
-    chosen = passes.pop(number)
-    updates = _leave_out(state, scoring.updates, scoring.trials[number - 1]) if number else scoring.updates
-    body, _ = plan_pass(state, replace(updates, passes=tuple(passes)))
-    return replace(scoring, updates=updates, body=body, current=chosen)
 
 
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
@@ -206,8 +151,9 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     if is_refused and state.core.backoff < MAX_PASSES:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, shortest))
-        if len(passes) - len(scoring.trials) < MAX_PASSES:
-            return _start_pass(state, scoring, scoring.updates), False
+        if len(passes) < MAX_PASSES:
+            planned, following = plan_pass(state, replace(scoring.updates, passes=passes))
+            return replace(state, scoring=replace(scoring, body=planned, current=following, timeouts=())), False
     body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
         unused = [
@@ -248,7 +194,10 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     if state.params.scoring.is_plugin:
         return {index: max(-MAX_EVIDENCE, min(scoring.body.decisions[index].score, MAX_EVIDENCE)) for index in indices}
     decisions = [updates.decisions[index] for index in indices]
-    lengths, is_established, active = _describe_scored(state, updates)
+    norms = [updates.headers[index].norm for index in indices]
+    lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
+    trainers = {item.trainer for item in decisions}
+    established = select_established(state, trainers)
     # A refused step shows best who overshoots, and the short step after it hides them.
     by_pass = [
         compute_evidence(
@@ -256,29 +205,15 @@ def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
             lengths=lengths,
             weights=[item.weight for item in decisions],
             trust=[state.core.trust.entries[item.trainer].trust for item in decisions],
-            is_established=is_established,
-            active=active,
+            is_established=[item.trainer in established for item in decisions],
+            active=len(select_established(state, trainers.union(get_active_trainers(state)))),
             doubted=count_doubted(len(state.validators)),
             progress=[compute_progress(own) for own in done.measurements.values()],
             lone_validator=state.params.scoring.lone_validator_ppm,
         )
-        for done in scoring.body.passes[len(scoring.trials) :]
+        for done in scoring.body.passes
     ]
-    return {
-        index: min(sum(evidence), -MAX_EVIDENCE) if item.reason is Reason.LOW_SCORE else sum(evidence)  # JOINT-14
-        for index, item, *evidence in zip(indices, decisions, *by_pass, strict=True)
-    }
-
-
-def _describe_scored(state: ChainState, updates: Body) -> tuple[list[int], list[bool], int]:
-    """Return the arguments ``lengths``, ``is_established`` and ``active`` of ``compute_evidence``."""
-    decisions = [updates.decisions[index] for index in updates.scored]
-    norms = [updates.headers[index].norm for index in updates.scored]
-    lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
-    trainers = {item.trainer for item in decisions}
-    established = select_established(state, trainers)
-    active = select_established(state, trainers.union(get_active_trainers(state)))
-    return lengths, [item.trainer in established for item in decisions], len(active)
+    return {index: sum(evidence) for index, *evidence in zip(indices, *by_pass, strict=True)}
 
 
 def _record_scores(state: ChainState, body: Body) -> Body:

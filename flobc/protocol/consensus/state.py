@@ -48,7 +48,6 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
 from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, replace_fields, tagged
-from flobc.protocol.exclusion_trials import Group
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_recorded_genesis
 from flobc.protocol.masking import Cohort, build_first_cohort
 from flobc.protocol.messages import (
@@ -264,7 +263,6 @@ class ScoringRound:
     ``updates`` is the body with the weights and clips of a full step. ``body`` is the block's body as the ``current``
     pass assumes it, with the passes that have ended. ``timeouts`` are the validators that no longer wait for missing
     assessments. While ``masked`` is set, the sum of the updates is not open, and the first pass has not begun.
-    ``trials`` has the groups that the passes after the first leave out (JOINT-13).
     """
 
     height: int
@@ -275,7 +273,6 @@ class ScoringRound:
     current: ScoringPass
     timeouts: tuple[bytes, ...] = ()
     masked: MaskedList | None = None
-    trials: tuple[Group, ...] = ()
 
     @property
     def number(self) -> int:

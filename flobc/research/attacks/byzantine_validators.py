@@ -7,8 +7,6 @@ dataclass and enter it in ``VALIDATOR_ATTACKS``. The fields of the dataclass are
 from __future__ import annotations
 
 import hashlib
-import math
-import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
@@ -333,11 +331,6 @@ class _FalseScorer(DelegatingScorer):
         def falsify(true: Sequence[int]) -> tuple[int, ...]:
             return tuple(value if lie is None else lie for value, lie in zip(true, lies, strict=True))
 
-        # In a trial, it objects to leaving out updates that it praises, and supports leaving out those that it blames.
-        if 0 < duty.scoring.number <= len(duty.scoring.trials):
-            group = duty.scoring.trials[duty.scoring.number - 1].positions
-            if praise := sum(lie or 0 for index, lie in zip(body.scored, lies, strict=True) if index in group):
-                measured = replace(measured, model=encode_loss(math.copysign(sys.float_info.max, praise)))
         return replace(measured, scores=falsify(measured.scores), novelties=falsify(measured.novelties))
 
 

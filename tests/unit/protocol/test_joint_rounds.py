@@ -28,8 +28,6 @@ REFUSED = 9.0
 """A loss to which validators object. The parent's loss is 1."""
 CONSTANT = 4.0
 """A loss of a constant answer, with which the parent's progress is 3/4."""
-NO_TRIAL = 20.0
-"""A loss of a constant answer, with which even a refused model is too good for a trial (JOINT-12)."""
 NESTEROV = replace(SIMPLE.optimizer, name="nesterov")
 
 
@@ -279,7 +277,7 @@ def test_each_pass_gives_evidence_and_no_pass_changes_a_weight():
     """JOINT-2, JOINT-7: a good score for the short step does not make up for the refused ones."""
     chain = start()
     for _ in range(2):
-        chain.assess({0: -0.1, 1: HARMFUL}, model=REFUSED, constant=NO_TRIAL)
+        chain.assess({0: -0.1, 1: HARMFUL}, model=REFUSED)
     assert [item.weights for item in finish(chain, {0: -0.1}).body.passes] == [(WEIGHT_ONE // 5,) * 5] * 3
     assert chain.trust(0) == INITIAL_TRUST // 4
     assert chain.trust(1) == FLOOR
@@ -459,11 +457,7 @@ def test_one_cancelled_step_takes_a_whole_reserve_of_trust():
     for _ in range(2):
         chain.fix_updates()
         while (scoring := chain.state.scoring) is not None:
-            chain.assess(
-                dict.fromkeys(range(3), HARMFUL),
-                model=REFUSED if scoring.current.weights[0] else 0.9,
-                constant=NO_TRIAL,
-            )
+            chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
         chain.commit()
     assert [block.header.backstop for block in chain.blocks[-2:]] == [Backstop.NO_STEP, Backstop.SHORT_STEP]
     assert list_reasons(chain.blocks[-1]) == ["LOW_TRUST"] * 3 + ["ACCEPTED"] * 6

@@ -30,7 +30,7 @@ def test_files_hold_what_was_found(tmp_path: Path) -> None:
     data = json.loads((tmp_path / "results.json").read_text())
     assert [int(row["height"]) for row in rounds] == [row["height"] for row in data["rounds"]] == [1, 2, 3, 4, 5, 6]
     assert [int(row["virtual_ms"]) for row in rounds] == [row.virtual_ms for row in actual.reports.values()]
-    rejected = sum(int(row["rejected_low_trust"]) + int(row["rejected_low_score"]) for row in rounds)
+    rejected = sum(int(row["rejected_low_trust"]) for row in rounds)
     assert rejected == sum(int(row["rejected"]) for row in trainers) > 0
     assert sum(int(row["accepted"]) for row in rounds) == sum(int(row["accepted"]) for row in trainers)
     assert [row["attack"] for row in trainers] == [""] * 4 + ["sign_flip"] * 2
