@@ -22,6 +22,8 @@ import flobc
 from flobc.cli.main import main
 from flobc.preparation.data_shards import build_shards
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "examples" / "plugins"
 TRAINERS, ROUNDS, STEPS, RATE = 5, 6, 3, 0.3
@@ -232,7 +234,6 @@ def test_shapley_reward(tmp_path):
     assert [stated[key] for key in chain.result.trainer_keys] == pytest.approx(rewards, abs=1e-4)
 
 
-@pytest.mark.slow
 def test_the_page_and_the_commands_in_the_examples_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main(["init", "--example", "plugins"]) == 0
