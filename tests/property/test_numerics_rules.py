@@ -243,12 +243,14 @@ def test_the_stated_share_is_the_real_share(name, given_round, data):
     real = result.model[:count].astype(np.float64) / marks * 2**20
     assert np.abs(real - np.array(result.shares.values) - 0.5).max() <= 0.6  # stated shares are rounded down
     selects = name in ("krum", "multi_krum", "excess_filter")
+    near = sum(weights[at] for at, treatment in enumerate(result.shares.treatments) if treatment != "too_long")
     for at, treatment in enumerate(result.shares.treatments):
         assert (treatment == "unused") == (weights[at] == 0)
         if treatment in ("unused", "left_out", "too_long"):
             assert real[at] == 0
         if treatment == "shortened":
-            weight = sum(weights) if selects else weights[at]  # it gets the others' weight
+            # It gets the weight of those that are not selected, and its part of those that are too long (AGG-31).
+            weight = sum(weights) if selects else weights[at] * sum(weights) // near
             assert real[at] < weight * discounts[at] / 65536
 
 
