@@ -11,7 +11,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -19,7 +19,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -27,7 +27,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -35,7 +35,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -43,7 +43,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -51,7 +51,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -59,7 +59,7 @@ kind: ConfigMap
 metadata:
   name: flobc-addresses
   labels: {app.kubernetes.io/component: addresses, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 data: {validators: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000'}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -67,7 +67,7 @@ kind: ValidatingAdmissionPolicy
 metadata:
   name: flobc-validator.flobc
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -92,7 +92,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: flobc-validator.flobc
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   policyName: flobc-validator.flobc
   validationActions: [Deny]
@@ -102,7 +102,7 @@ kind: Service
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -116,7 +116,7 @@ kind: Deployment
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   replicas: 1
   selector:
@@ -144,7 +144,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
       - name: explorer
-        image: flobc-explorer:1.0.0
+        image: flobc-explorer:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_explorer]
         env:
@@ -202,7 +202,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -212,7 +212,7 @@ kind: Role
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -233,7 +233,7 @@ kind: RoleBinding
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-genesis}
@@ -245,7 +245,7 @@ kind: Job
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-5', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -277,7 +277,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: genesis
-        image: flobc-validator:1.0.0
+        image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
@@ -313,7 +313,7 @@ kind: ConfigMap
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
@@ -378,7 +378,7 @@ kind: Service
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -391,7 +391,7 @@ kind: StatefulSet
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   serviceName: flobc-kafka
   replicas: 1
@@ -469,7 +469,7 @@ kind: Service
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   type: ClusterIP
   ipFamilyPolicy: PreferDualStack
@@ -482,7 +482,7 @@ kind: Deployment
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   replicas: 1
   selector:
@@ -510,7 +510,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: ledger
-        image: flobc-ledger:1.0.0
+        image: flobc-ledger:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_ledger]
         env:
@@ -574,7 +574,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -600,7 +600,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
@@ -641,7 +641,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/component: ledger, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
@@ -697,7 +697,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/component: explorer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
@@ -718,7 +718,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/component: kafka, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
@@ -759,7 +759,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -782,7 +782,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/component: genesis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 spec:
@@ -803,7 +803,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 spec:
@@ -834,7 +834,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -844,7 +844,7 @@ kind: Role
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -866,7 +866,7 @@ kind: RoleBinding
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-reconfiguration}
@@ -878,7 +878,7 @@ kind: Job
 metadata:
   name: flobc-approve
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-3', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -911,7 +911,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: reconfiguration
-        image: flobc-validator:1.0.0
+        image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, approve-values]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
@@ -948,7 +948,7 @@ kind: Job
 metadata:
   name: flobc-await
   labels: {app.kubernetes.io/component: reconfiguration, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-3', helm.sh/hook-output-log-policy: hook-failed}
 spec:
@@ -981,7 +981,7 @@ spec:
       restartPolicy: Never
       containers:
       - name: reconfiguration
-        image: flobc-validator:1.0.0
+        image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, await-values]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
@@ -1018,7 +1018,7 @@ kind: Service
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -1030,7 +1030,7 @@ kind: StatefulSet
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/component: redis, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   serviceName: flobc-redis
   replicas: 1
@@ -1099,7 +1099,7 @@ kind: ConfigMap
 metadata:
   name: flobc-scripts
   labels: {app.kubernetes.io/component: scripts, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
     \ the invitation.\nset -eu\nrole=$1\ndata=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
@@ -1121,7 +1121,7 @@ kind: Service
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -1133,7 +1133,7 @@ kind: StatefulSet
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-trainer
@@ -1167,7 +1167,7 @@ spec:
       shareProcessNamespace: true
       initContainers:
       - name: enrol
-        image: flobc-trainer:1.0.0
+        image: flobc-trainer:2.0.0
         imagePullPolicy: IfNotPresent
         command: [sh, /scripts/enrol.sh, trainer]
         env:
@@ -1192,7 +1192,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: trainer
-        image: flobc-trainer:1.0.0
+        image: flobc-trainer:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_trainer]
         env:
@@ -1273,7 +1273,7 @@ kind: Service
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -1287,7 +1287,7 @@ kind: StatefulSet
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
-    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 1.0.0, helm.sh/chart: flobc-1.0.0}
+    app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-validator
@@ -1320,7 +1320,7 @@ spec:
       shareProcessNamespace: true
       initContainers:
       - name: enrol
-        image: flobc-validator:1.0.0
+        image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [sh, /scripts/enrol.sh, validator]
         env:
@@ -1346,7 +1346,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: validator
-        image: flobc-validator:1.0.0
+        image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc_validator]
         env:
