@@ -61,6 +61,8 @@ _LONG_UPDATE = 1.6
 """Times the median length: above the honest updates of a fine-tuning, and below the usual bound of 2."""
 _OPPOSED_ROUNDS = 4
 """In tuning, this named the attackers in 31 of 33 spoiled fine-tunings, and 5 in 27. No honest trainer reached it."""
+_STEADY_ROUNDS = 3
+"""Fewer losses show no convergence, so an attack in the last two rounds would not be told."""
 
 _CHECK = "Check this site's codes, units and labels."
 _SITE_DATA = {
@@ -408,10 +410,10 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 
 def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list[Notice]:
-    losses = [signs.losses.median for signs in recent if signs.losses is not None]
-    # A weak predictor stays poor when it has converged. Its honest updates then cancel, and more rounds do not help.
-    if not losses or (recent[-1].has_learnt and not _is_clearly_below(min(losses), max(losses))):
-        return []
+    scored = [signs for signs in recent if signs.is_scored]
+    advice = "The model may be unfinished, so train for more rounds."
+    if not any(signs.has_learnt for signs in scored):
+        advice += " But honest updates also cancel if the inputs cannot predict the labels."
     counts: Counter[bytes] = Counter()
     for signs in recent:
         counts.update(signs.slowing)
@@ -424,12 +426,22 @@ def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list
             "opposed",
             (key,),
             f"The updates of {{}} worked against the others in {sum(key in signs.slowing for signs in recent)} of the "
-            f"last {len(recent)} rounds, while the loss was still high. The model may be unfinished, so train for more "
-            "rounds. Check this trainer: the cause can be an attack, a mistake, or unusual data.",
+            f"last {len(recent)} rounds, while the loss was still high. {advice} Check this trainer: the cause can be "
+            "an attack, a mistake, or unusual data.",
         )
         for key, count in sorted(worst)
-        if count >= _OPPOSED_ROUNDS and key not in explained
+        if count >= _OPPOSED_ROUNDS and key not in explained and not _had_converged(scored, key)
     ]
+
+
+def _had_converged(scored: Sequence[BlockSymptoms], trainer: bytes) -> bool:
+    """Return whether the model has learnt, and has kept its loss since the first round that counts against a trainer.
+
+    A weak predictor stays poor when it has converged. Its honest updates then cancel, and more rounds do not help.
+    """
+    rounds = len(scored) - next(place for place, signs in enumerate(scored) if trainer in signs.slowing)
+    losses = [signs.losses.median for signs in scored[-max(rounds, _STEADY_ROUNDS) :] if signs.losses is not None]
+    return scored[-1].has_learnt and not (losses and _is_clearly_below(min(losses), max(losses)))
 
 
 def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:

@@ -18,6 +18,7 @@ from flobc.analysis.problem_notices import (
     _LEFT_OUT,
     _SITE_DATA,
     _SMALL,
+    BlockSymptoms,
     Notice,
     NoticeWatch,
     decode_symptoms,
@@ -33,7 +34,7 @@ from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.telemetry import Meter
-from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
+from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
@@ -94,6 +95,21 @@ def set_losses(block: Block, parent: float, model: float) -> Block:
     body = dataclasses.replace(block.body, passes=(dataclasses.replace(last, measurements=measured),))
     header = dataclasses.replace(block.header, loss=round(parent * SCORE_ONE))
     return dataclasses.replace(block, header=header, body=body)
+
+
+def oppose(honest: RunResult, losses: Sequence[float], norm: int, rounds: dict[int, int]) -> list[BlockSymptoms]:
+    """``rounds`` says in how many of the last rounds a trainer has a negative score. The usual norm is 10."""
+    keys = honest.trainer_keys
+    recent = []
+    for done, true in enumerate(honest.blocks):
+        block = set_losses(true, losses[done], losses[done + 1])
+        opposed = {keys[number] for number, count in rounds.items() if done >= ROUNDS - count}
+        for key in keys:
+            block = change_decision(block, key, score=-1 if key in opposed else 1)
+        headers = [dataclasses.replace(own, norm=norm if own.trainer in opposed else 10) for own in block.body.headers]
+        block = dataclasses.replace(block, body=dataclasses.replace(block.body, headers=tuple(headers)))
+        recent.append(decode_symptoms(encode_symptoms(read_symptoms(honest.state.params, block))))
+    return recent
 
 
 def find(result: RunResult, change: Callable[[Block], Block], blocks: int = ROUNDS) -> list[Notice]:
@@ -158,22 +174,26 @@ def test_a_long_update_alone_is_not_told_once_the_model_fits_every_validator(hon
     ],
 )
 def test_trainers_that_slow_the_training_are_named(honest, first, fall, norm, rounds, named) -> None:
-    """``rounds`` says in how many of the last rounds a trainer has a negative score. The usual norm is 10."""
-    keys = [trainer.public_key for trainer in honest.prepared.trainers]
-    recent = []
-    for done, true in enumerate(honest.blocks):
-        block = set_losses(true, first - fall * done, first - fall * (done + 1))
-        opposed = {keys[number] for number, count in rounds.items() if done >= ROUNDS - count}
-        for key in keys:
-            block = change_decision(block, key, score=-1 if key in opposed else 1)
-        headers = [dataclasses.replace(own, norm=norm if own.trainer in opposed else 10) for own in block.body.headers]
-        block = dataclasses.replace(block, body=dataclasses.replace(block.body, headers=tuple(headers)))
-        recent.append(decode_symptoms(encode_symptoms(read_symptoms(honest.state.params, block))))
+    keys = honest.trainer_keys
+    recent = oppose(honest, [first - fall * done for done in range(ROUNDS + 1)], norm, rounds)
     told = {keys.index(item.parties[0]): item for item in find_notices(recent, None) if item.kind == "slowed"}
     assert told.keys() == named
     for number, notice in told.items():
         text = notice.describe(Annotations(honest.names))
         assert f"trainer {number} worked against the others in {rounds[number]} of the last 6 rounds" in text
+        assert ("cannot predict the labels" in text) == (not fall)
+
+
+@pytest.mark.parametrize(("last", "kinds"), [(0.8, []), (0.72, ["slowed"]), (0.9, ["slowed"])])
+def test_updates_that_cancel_after_a_weak_predictor_has_converged_slow_nothing(honest, last, kinds) -> None:
+    recent = oppose(honest, [1.0, 0.85, 0.8, 0.8, 0.8, last, last], 17, {5: 4})
+    assert [item.kind for item in find_notices(recent, None)] == kinds
+
+
+def test_a_block_without_scores_does_not_end_the_notice_of_a_stall(honest) -> None:
+    empty = read_symptoms(honest.state.params, dataclasses.replace(honest.blocks[-1], body=EMPTY_BODY))
+    recent = oppose(honest, [1.0] * (ROUNDS + 1), 10, {5: 4})
+    assert "slowed" in [item.kind for item in find_notices([*recent, dataclasses.replace(empty, losses=None)], None)]
 
 
 def test_a_slowed_training_is_told_to_the_operator_and_the_trainers(tmp_path) -> None:
