@@ -60,13 +60,15 @@ def test_invalid_privacy_settings_without_noise():
 
 
 @pytest.mark.slow
-def test_nobody_can_compute_the_noise_of_a_run():
+def test_nobody_can_compute_the_noise_of_a_run(caplog):
     """PRIV-14: the trainers' keys follow from the seed, which others can guess. Simulations are repeatable instead."""
     first, again = (run(**OPTIONS, seed=1).state.head.header.model for _ in range(2))
     assert first != again
+    assert "protects no data" not in caplog.text
     text = "run: {task: 'digits:softmax', trainers: 3, validators: 1, rounds: 2, dp_epsilon: 8, seed: %s}"
     simulated = [simulate_text(text % seed, task=None).state.head_digest.hex() for seed in (1, 1, 2)]
     assert simulated[0] == simulated[1] != simulated[2]
+    assert "the stated epsilon protects no data" in caplog.text
 
 
 @pytest.mark.slow

@@ -183,6 +183,11 @@ def run_chain(
         raise ChainStoppedError(stopped)
     for sentence in result.deviations:
         logger.warning("%s", sentence)
+    if simulation is not None and result.state.params.privacy.noise:
+        logger.warning(
+            "In a scenario, the noise follows from the seed, so the stated epsilon protects no data. To train a "
+            "private model, leave out the scenario."
+        )
     return result
 
 
