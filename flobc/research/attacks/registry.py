@@ -118,8 +118,8 @@ def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: 
     if kind is None:
         name, options = split_arguments(text)
         kind = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
-    if hasattr(kind, "forge") and getattr(kind, "poison_update", None) is Attack.poison_update:  # it would do nothing
-        raise UsageError(f"The {what} {name} was written for FLoBC 1.0; replace its forge by poison_update(context).")
+    if isinstance(kind, type) and issubclass(kind, Attack):
+        _validate_methods(name, kind)
     if isinstance(kind, type) and issubclass(kind, base):
         return name, kind, options
     for other, usage in _USAGES.items():
@@ -132,3 +132,11 @@ def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:
     """Return the digest of an attack's code, or no bytes for a shipped attack. **Raises** UsageError."""
     name = split_arguments(split_share(text).attack)[0]
     return b"" if name in shipped else require_code(find_source(name, ATTACK_GROUP, "attack")).compute_digest()
+
+
+def _validate_methods(name: str, kind: type[Attack]) -> None:
+    """Refuse an attack of FLoBC 1.0, which would do nothing, or fail only when its trainer runs."""
+    if hasattr(kind, "forge") and kind.poison_update is Attack.poison_update:
+        raise UsageError(f"The attack {name} was written for FLoBC 1.0; replace its forge by poison_update(context).")
+    if inspect.isfunction(method := inspect.getattr_static(kind, "poison_update")):
+        read_arguments("", method, f"method poison_update of the attack {name}", inputs=2)

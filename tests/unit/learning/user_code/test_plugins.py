@@ -68,6 +68,11 @@ class Earlier(flobc.OmniscientAttack):
         return -delta
 
 
+class EarlierBlind(flobc.Attack):
+    def poison_update(self, delta, rng, index):
+        return -delta
+
+
 class Grudge(flobc.FalseVotes):
     def choose_score(self, header, who):
         return -123_000
@@ -155,6 +160,7 @@ def test_invalid_names_in_params(name: str) -> None:
         ("publish_loss", "true", "Only a plug-in rule reads"),
         ("trust", "mine:Constant", "is not a function"),
         ("attack", "mine:Earlier@0.5", "replace its forge"),
+        ("attack", "mine:EarlierBlind@0.5", "cannot be called with a context .*'rng'"),
         ("attack", "mine:lowest", "not a subclass of flobc.Attack"),
         ("attack", "mine:Grudge@0.5", "list it under attacks.validators"),
         ("attack", "mine:Constant:value=nan", "Expected a number for value"),
