@@ -10,6 +10,7 @@ from typing import Generic, TypeVar
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import split_arguments
 from flobc.text.did_you_mean import suggest
+from flobc.text.formatting import show_text
 
 A = TypeVar("A")
 
@@ -49,8 +50,9 @@ def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
 
     If sites have numbers as their names, a number always means a site. **Raises** UsageError.
     """
-    if name and name in sites:
-        return sites.index(name)
+    shown = [show_text(site) for site in sites]  # a directory gives its sites in this form
+    if name and show_text(name) in shown:
+        return shown.index(show_text(name))
     takes_numbers = not any(site.isdecimal() for site in sites)
     if takes_numbers and name.isdecimal() and int(name) < nodes:
         return int(name)
