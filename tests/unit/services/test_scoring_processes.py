@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -17,7 +18,9 @@ from flobc.adapters.prometheus import Metrics
 from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.validator_jobs import LocalScorer
+from flobc.ports.stores import Payload
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.consensus.state import build_initial_state
@@ -25,8 +28,10 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.roles.duty_types import Assess, EvaluateBase
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator import scoring_pool
+from flobc_validator.reading_stores import open_reading_stores
 from flobc_validator.scoring_pool import ScoringProcesses
-from tests.support.dialogue import digest
+from tests.support.dialogue import digest, identity
+from tests.support.payloads import build_payload
 from tests.support.settings import make_settings
 
 RUN = make_settings(task="examples.numpy_task:task", trainers=2, validators=4)
@@ -145,3 +150,30 @@ def test_two_workers_compute_what_one_does_although_one_dies_between_its_jobs(
     finally:
         one.close()
         two.close()
+
+
+def can_read(payload: Payload, recipients: tuple[bytes, ...]) -> bool:
+    """This runs in a worker. With recipients, it uses no stored secret of the update."""
+    try:
+        return list(scoring_pool._worker.engine.reader.read(payload, recipients)) == [b"update"]
+    except NotFoundError:
+        return False
+
+
+@pytest.mark.slow
+def test_every_worker_forgets_the_sessions_of_a_deleted_key_although_another_has_died(tmp_path: Path) -> None:
+    """PRIV-7."""
+    settings = build_settings(tmp_path).model_copy(update={"scorers": 2})
+    genesis = replace(PREPARED.genesis, params=replace(PREPARED.genesis.params, payloads="encrypted"))
+    stores = open_reading_stores(settings, genesis)
+    recipients = (stores.keys.create(1),)
+    trainer = identity("trainer", 0)
+    chunks = encrypt_chunks([b"update"], trainer, build_context(bytes(32), trainer.public_key, 0, 0), recipients)
+    jobs = dict.fromkeys(range(2), (build_payload(base_height=0, chunks=chunks), recipients))
+    with closing(ScoringProcesses(settings, genesis, Metrics())) as processes:
+        assert processes._call_each(can_read, jobs) == [True, True]
+        stores.drop_keys(2)
+        assert processes._call_each(can_read, jobs) == [True, True], "the sessions are still in memory"
+        psutil.Process(processes.list_workers()[0]).kill()
+        processes.drop_sessions()
+        assert processes._call_each(can_read, jobs) == [False, False]
