@@ -88,8 +88,8 @@ CHAIN = (
     ),
     Metric(
         "flobc_updates_late_total",
-        "Updates that no block decides. A trainer counts those that it abandoned, or that were too_stale f"
-        "or the log; nodes that read the log count those that lacked_votes.",
+        "Updates that no block decides. A trainer counts those that it abandoned, or that were too_stale "
+        "for the log; nodes that read the log count those that lacked_votes.",
         ("reason",),
     ),
     Metric("flobc_updates_pending", "Updates in the log that were still undecided after the newest block."),
